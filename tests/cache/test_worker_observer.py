@@ -19,7 +19,7 @@ from typing import Any
 import pytest
 
 from parallelz.cache.watching.observing import STOPPED_TEXT
-from parallelz.cache.watching.worker_observer import DRAWN_TEXT, WorkerObserver
+from parallelz.cache.watching.worker_observer import WorkerObserver
 from parallelz.serialize.fingerprints.agreement import (
     MAIN,
     Expected,
@@ -58,7 +58,7 @@ def report_of(result: object) -> Report:
 
 
 def after_quiet_tasks(
-    observer: WorkerObserver, task: Callable[..., object], **counters: Callable[[], int]
+    observer: WorkerObserver, task: Callable[..., object], **counters: Callable[[], Any]
 ) -> Callable[..., Any]:
     counters = {"count_stops": lambda: 0, **counters}
     assert [*map(observer.wrap(abs, **counters), [-1, -2, -3])] == [1, 2, 3]
@@ -143,16 +143,18 @@ def test_a_task_without_the_table_does_not_hide_it(observer_of: Observe) -> None
     assert (CONTENT, "a.txt") in report_of(results[3]).uses
 
 
-@pytest.mark.parametrize(
-    ("name", "text"), [("count_stops", STOPPED_TEXT), ("count_draws", DRAWN_TEXT)]
-)
-def test_a_stop_or_a_draw_keeps_that_result_out(
-    observer_of: Observe, name: str, text: str
-) -> None:
-    events: list[int] = []
-    observed = after_quiet_tasks(observer_of(), events.extend, **{name: events.__len__})
-    assert report_of(observed([1])).objection == text
+def test_a_stop_keeps_that_result_out(observer_of: Observe) -> None:
+    stops: list[int] = []
+    observed = after_quiet_tasks(observer_of(), stops.extend, count_stops=stops.__len__)
+    assert report_of(observed([1])).objection == STOPPED_TEXT
     assert observed([]) is None
+
+
+def test_an_objection_keeps_that_result_out(observer_of: Observe) -> None:
+    texts = [""]
+    observed = after_quiet_tasks(observer_of(), texts.append, objection=lambda: texts[-1])
+    assert report_of(observed("it has drawn")).objection == "it has drawn"
+    assert observed("") is None
 
 
 def test_a_secret_is_found_beside_an_object_without_a_pickle(observer_of: Observe) -> None:

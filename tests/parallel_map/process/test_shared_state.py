@@ -37,6 +37,13 @@ def test_items_that_draw_from_one_generator_are_refused_each_time(run):
         assert "view" not in str(caught.value)
 
 
+def test_the_earlier_warning_names_no_option_of_views():
+    rng = random.Random(1)
+    with pytest.warns(parallelz.CorrectnessWarning, match="pass seed= to map") as warned:
+        parallelz.map(lambda k: k and rng.random(), range(2), n=2, progress=False)
+    assert not any("view" in str(each.message) for each in warned)
+
+
 def test_a_generator_that_only_one_item_draws_from_is_no_obstacle(run):
     rng = random.Random(1)
     first = random.Random(1).random()
@@ -101,3 +108,37 @@ def test_a_filled_list_that_the_program_reads_is_refused_but_a_memo_is_not(tmp_p
     said = subprocess.check_output([sys.executable, "script.py"], cwd=tmp_path, text=True)
     assert said.count("4\n4\nthe function returns nothing, and changes 'rows'") == 2
     assert said.count("results = parallelz.map(f, items)") == 2
+
+
+CACHED_FILLING = """
+import warnings, parallelz
+
+def fill(k):
+    if k >= first:
+        rows.append(k)
+
+def note(k):
+    unread.append(k)
+
+def run(f):
+    try:
+        parallelz.map(f, range(40), n=2, cache="cache", progress=False)
+    except parallelz.UnsafeMap:
+        print("refused")
+    print(len(parallelz.map(f, range(40), cache="cache", compute=False)))
+
+if __name__ == "__main__":
+    rows, unread = [], []
+    for first in 0, 0, 39, 39:
+        run(fill)
+    run(note)
+    warnings.filterwarnings("ignore", "the function returns nothing")
+    run(fill)
+    print(rows)
+"""
+
+
+def test_only_harmless_fills_are_cached(tmp_path):
+    (tmp_path / "script.py").write_text(CACHED_FILLING)
+    said = subprocess.check_output([sys.executable, "script.py"], cwd=tmp_path, text=True)
+    assert said.split() == ["refused", "0"] * 2 + ["refused", "39"] * 2 + ["40", "40", "[]"]
