@@ -71,6 +71,15 @@ def test_an_imap_that_is_closed_early_raises_for_lost_rows(fits) -> None:
         pass
 
 
+def test_lost_rows_get_one_line_where_nothing_can_be_raised(fits, capsys) -> None:
+    left_early(never_committing(fits))
+    (line,) = capsys.readouterr().err.splitlines()
+    assert line.startswith("UnsafeMap in an imap that was left early: a task has changed")
+    with pytest.raises(KeyError), left_early(never_committing(fits)):
+        raise KeyError
+    assert capsys.readouterr().err.splitlines() == [line]
+
+
 def test_a_transaction_that_break_interrupts_is_no_loss(fits, tmp_path: Path) -> None:
     def insert(star):
         fits.execute("INSERT INTO fits VALUES (?)", [star])
