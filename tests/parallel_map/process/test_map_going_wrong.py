@@ -11,6 +11,7 @@ import psutil
 import pytest
 
 import parallelz
+from parallelz.parallel_map.bare import display
 from parallelz.parallel_map.cluster import choice as cluster_choice
 
 pytestmark = pytest.mark.process
@@ -93,7 +94,7 @@ def test_ctrl_c_shows_the_item_and_its_lines(tmp_path, method, back_end):
     assert ("1 result had finished" in done.stderr) == (method == "map")
 
 
-def test_imap_is_lazy_ends_with_its_loop_and_shares_the_cache_of_map(tmp_path):
+def test_imap_is_lazy_ends_with_its_loop_and_shares_the_cache_of_map(back_end, tmp_path):
     def draw(number):
         time.sleep(600 * (number > 5))
         return parallelz.rng().random(), os.getpid()
@@ -110,7 +111,11 @@ def test_imap_is_lazy_ends_with_its_loop_and_shares_the_cache_of_map(tmp_path):
 
 
 @pytest.mark.parametrize("chunksize", [None, 4])
-def test_imap_yields_all_results_and_output_before_an_error(chunksize, capsys):
+def test_imap_yields_all_results_and_output_before_an_error(
+    back_end, chunksize, capsys, monkeypatch
+):
+    monkeypatch.setattr(display, "LIVE_AFTER_S", 600)
+
     def fit(number):
         print(number, 1 // (number != 6))
         return number

@@ -241,7 +241,7 @@ def test_only_missing_items_run_and_keep_their_random_numbers(either_map, capsys
 
 def test_a_later_run_finds_results_with_the_classes_of_a_function(back_end):
     Path("script.py").write_text("""
-import dataclasses, parallelz
+import dataclasses, numpy, parallelz
 
 def main():
     @dataclasses.dataclass
@@ -255,7 +255,7 @@ def main():
         return Fit(x), lambda y: x * y
 
     def large(x):
-        return Fit(x), bytes(200_000)
+        return Fit(x), numpy.zeros(200_000)
 
     options = {"n": 1, "cache": "cache", "progress": False}
     assert parallelz.map(alone, [2, 3], **options) == [Fit(2), Fit(3)]

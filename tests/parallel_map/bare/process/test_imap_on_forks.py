@@ -18,7 +18,7 @@ from helpers_web_service import defined
 
 import parallelz
 from parallelz.client.results.progress import Bar
-from parallelz.parallel_map.bare import crew
+from parallelz.parallel_map.bare import crew, display
 from parallelz.serialize import payload
 from parallelz.serialize.map_data import repeats
 
@@ -117,8 +117,14 @@ def test_quick_results_do_not_wait_for_a_long_task_of_their_worker(tmp_path, ord
 
 
 @bare
-def test_the_output_of_a_task_comes_just_before_its_result(capsys):
-    for k in imap(lambda k: print("task", k) or k, range(40), n=2):
+def test_the_output_of_a_task_comes_just_before_its_result(capsys, monkeypatch):
+    def work(k):
+        print("task", k)
+        time.sleep(0.01)  # so that some are running at an update of the display
+        return k
+
+    monkeypatch.setattr(display, "LIVE_AFTER_S", TIMEOUT_S)
+    for k in imap(work, range(40), n=2):
         print("loop", k)
     assert capsys.readouterr().out == "".join(f"task {k}\nloop {k}\n" for k in range(40))
 
