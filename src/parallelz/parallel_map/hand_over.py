@@ -39,8 +39,10 @@ def hand_over(
     for batch in batches:
         has_values = has_values or any(each is not None for each in batch)
         count += len(batch)
-        if array_type() and has_bare_array(batch, is_writable=False):
-            batch[:] = map(with_writable_arrays, batch)  # each gets its own copy
+        if call.chunksize is None:
+            with_writable_arrays(batch)
+        elif array_type() and has_bare_array(batch, is_writable=False):
+            batch[:] = map(with_writable_arrays, batch)  # even if a chunk has one array twice
         final = [batch.pop()] if count == destination.known_count else []
         yield from _beside_files(batch, files, may_write=may_write)
         if final and is_exhausted():
