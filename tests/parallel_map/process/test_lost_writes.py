@@ -47,8 +47,8 @@ def test_uncommitted_rows_are_refused_unless_a_filter_names_them(fits, journal) 
     assert run(insert, [7]) == [1]
 
 
-def left_early(f):
-    results = parallelz.imap(f, range(99), n=1, chunksize=1, progress=False)
+def left_early(f, *, progress=False):
+    results = parallelz.imap(f, range(99), n=1, chunksize=1, progress=progress)
     assert [next(results), next(results)] == [0, 1]
     return results
 
@@ -80,7 +80,7 @@ def test_lost_rows_get_one_line_where_nothing_can_be_raised(fits, capsys) -> Non
     assert capsys.readouterr().err.splitlines() == [line]
 
 
-def test_a_transaction_that_break_interrupts_is_no_loss(fits, tmp_path: Path) -> None:
+def test_a_transaction_that_break_interrupts_is_no_loss(fits, tmp_path: Path, capsys) -> None:
     def insert(star):
         fits.execute("INSERT INTO fits VALUES (?)", [star])
         if star == 2:
@@ -89,8 +89,9 @@ def test_a_transaction_that_break_interrupts_is_no_loss(fits, tmp_path: Path) ->
         fits.commit()
         return star
 
-    with left_early(insert):
+    with left_early(insert, progress=True):
         wait_until((tmp_path / "waits").exists)
+    assert "failure" not in capsys.readouterr().err
     assert fits.execute("SELECT star FROM fits").fetchall() == [(0,), (1,)]
 
 
