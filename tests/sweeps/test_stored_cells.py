@@ -3,13 +3,11 @@
 import contextlib
 import glob
 import io
-import itertools
 import re
-import tempfile
 import warnings
-from pathlib import Path
 
 import pytest
+from helpers_sweep_histories import check_history
 from helpers_web_service import defined
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
@@ -189,6 +187,38 @@ def test_files_still_count_for_accepted_results(study, tmp_path):
     assert "input2 has changed" in study.said
 
 
+@pytest.mark.parametrize("decorator", ["", "@functools.cache\n"])
+@pytest.mark.parametrize("was_read", [False, True])
+def test_an_edit_that_reads_a_further_file_is_refused(study, tmp_path, decorator, was_read):
+    for size in GRID["size"]:
+        (tmp_path / f"input{size}").write_text("1")
+    read = f"int(pathlib.Path({str(tmp_path / 'input')!r} + str(size)).read_text())"
+    study.edit("import os,", "import functools, pathlib, os,")
+    study.edit("def growth", f"{decorator}def growth")
+    study.edit("    return SCALE", f"    {read if was_read else 1}\n    return SCALE")
+    study.run()
+    study.edit(MEND[0], f"SCALE / size * {read}")
+    [word] = study.words()
+    if was_read:
+        study.run(accept=word)
+        assert "Accepted 3 results" in study.said
+    else:
+        with pytest.raises(CannotCache, match=r"your code now uses .*input1, whose changes"):
+            study.run(accept=word)
+    (tmp_path / "input1").write_text("10")
+    assert study.run()[1]["value"] >= 10
+
+
+def test_accepted_results_need_no_room_in_a_full_cache(study):
+    study.cache = Cache(study.cache, bytes_max=450_000)
+    study.edit("urandom(8)", "urandom(100_000)")
+    study.run()
+    study.edit(*MEND)
+    mended = study.run(accept=study.words()[0])
+    assert study.run(compute=False) == mended
+    assert "Found 4 of 4" in study.said
+
+
 def test_a_library_function_depends_on_the_folder_that_it_lists(tmp_path):
     options = {"cache": tmp_path / "cache", "context": "threads", "progress": False}
     (data := tmp_path / "data").mkdir()
@@ -200,17 +230,6 @@ def test_a_library_function_depends_on_the_folder_that_it_lists(tmp_path):
 
 # -- any history -----------------------------------------------------------------------
 
-HISTORY = """
-import os, parallelz
-
-def simulate(rate, kind, rep):
-    value = (rate, kind, rep, parallelz.rng().random(), 0)
-    if rep < 0:  # an edit that changes no result puts another number here
-        value = None
-    note(rate, kind, rep)
-    return {"value": value}
-"""
-
 
 def _axis(*values):
     return st.lists(st.sampled_from(values), min_size=1, unique=True)
@@ -221,22 +240,6 @@ _GRIDS = st.fixed_dictionaries(_AXES).flatmap(lambda k: st.permutations([*k.item
 _EVENTS = ["run", "as cells", "interrupt", "harmless edit", "edit"]
 
 
-class _Calls:
-    """Records the cells that run, and presses Ctrl-C once `left` of them have."""
-
-    def __init__(self):
-        self.cells, self.left = [], -1
-
-    def __cache_key__(self):
-        return 0
-
-    def __call__(self, *cell):
-        if not self.left:
-            raise KeyboardInterrupt
-        self.left -= 1
-        self.cells.append(cell)
-
-
 @pytest.mark.slow
 @settings(max_examples=20, deadline=None, phases=[Phase.generate])
 @given(
@@ -245,44 +248,4 @@ class _Calls:
     )
 )
 def test_rows_equal_those_of_a_fresh_run_and_no_cell_runs_twice(steps):
-    calls, source, word, stored = _Calls(), HISTORY, None, set()
-
-    def run(grid, **options):
-        f = defined(source, note=calls)["simulate"]
-        with contextlib.redirect_stderr(io.StringIO()) as said:
-            rows = parallelz.sweep(
-                f, grid, seed=1, context="threads", n=1, progress=False, **options
-            )
-        return rows, said.getvalue()
-
-    with tempfile.TemporaryDirectory() as folder:
-        cache = Path(folder)
-        for step, (grid, event, count) in enumerate(steps, 1):
-            cells = [
-                dict(zip(grid, each, strict=True)) for each in itertools.product(*grid.values())
-            ]
-            wanted = {(cell["rate"], cell["kind"], cell["rep"]) for cell in cells}
-            if event == "edit":  # the word of the last one stays in the script
-                source, stored = re.sub(r"\(\), \d+\)", f"(), {step})", source), set()
-            elif event == "harmless edit":
-                source = re.sub(r"rep < -?\d+", f"rep < -{step}", source)
-                if wanted & stored:
-                    word = re.search(
-                        r"accept='(\w+)'", run(grid, cache=cache, compute=False)[1]
-                    )[1]
-                    run(grid, cache=cache, compute=False, accept=word)
-                else:
-                    stored = set()
-            calls.cells, calls.left = [], count if event == "interrupt" else -1
-            try:
-                rows, _ = run(cells if event == "as cells" else grid, cache=cache, accept=word)
-            except KeyboardInterrupt:
-                rows = None
-            assert stored.isdisjoint(calls.cells)
-            assert len({*calls.cells}) == len(calls.cells)
-            stored.update(calls.cells)
-            calls.left = -1
-            fresh, _ = run(grid)
-            assert rows == (fresh if wanted <= stored else None)
-            kept = [row for row in fresh if row["value"][:3] in stored]
-            assert run(grid, cache=cache, compute=False)[0] == kept
+    check_history(steps, context="threads")

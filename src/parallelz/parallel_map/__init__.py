@@ -14,6 +14,6 @@ map gets no forks. `fork_preparation` serves the forks of both back ends.
 
 After an error or Ctrl-C, `map_errors` adds the item or its stack to the exception, and
 `finished` attaches the finished results. `checking` and `comparing` implement ``check=``.
-`stored` implements ``compute=False`` and ``accept=``. `slow_maps` says why a map is slower than
-its work.
+`stored` and `new_inputs` implement ``compute=False`` and ``accept=``.
+`slow_maps` says why a map is slower than its work.
 """

@@ -9,6 +9,7 @@ from functools import partial
 
 import pytest
 from helpers_kernel import running_kernel
+from helpers_sweep_histories import check_history
 
 import parallelz
 
@@ -68,6 +69,25 @@ def on_threads():
 def test_forks_give_the_rows_of_threads(tmp_path, back_end, on_threads):
     calls = "for options in {}, {'cache': 'cache'}, {'chunksize': 2}: print(run(**options))"
     assert run_script(tmp_path, STUDY + calls).stdout == 3 * on_threads
+
+
+SMALL = {"rate": [0.5], "kind": ["a", None], "rep": [0, 1]}
+LARGE = {"rep": [2, 0, 1], "kind": [(1, 2), "a"], "rate": [0.1, 0.5]}
+
+
+@pytest.mark.forks
+@pytest.mark.linux(reason="forks")
+@pytest.mark.parametrize(
+    "steps",
+    [
+        [(SMALL, "run", 0), (LARGE, "as cells", 0), (SMALL, "run", 0)],
+        [(LARGE, "interrupt", 5), (SMALL, "interrupt", 1), (LARGE, "harmless edit", 0)],
+        [(SMALL, "run", 0), (LARGE, "harmless edit", 0), (SMALL, "edit", 0)],
+    ],
+    ids=["grown", "interrupted", "edited"],
+)
+def test_a_history_on_bare_forks_runs_no_cell_twice(steps, no_cluster):
+    check_history(steps)
 
 
 def test_a_block_gives_the_rows_of_threads_and_lends_its_seed_and_cache(lv, tmp_path):
