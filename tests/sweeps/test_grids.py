@@ -123,6 +123,10 @@ def test_endless_cells_are_refused(monkeypatch):
         ({"seed_ignores": ["rate"]}, "needs a seed"),
         ({"seed": 1, "seed_ignores": "rate"}, "must be a list"),
         ({"seed": 1, "seed_ignores": ["rat"]}, "has 'rat', but the axes of the grid are rate"),
+        (
+            {"seed_ignore": ["rate"]},
+            r"^sweep\(\) got .*'seed_ignore'. Did you mean seed_ignores",
+        ),
         ({"seed": -1}, "seed must be"),
         ({"compute": False}, "compute=False needs a cache"),
         ({"compute": "no"}, "True or False"),
@@ -133,6 +137,18 @@ def test_endless_cells_are_refused(monkeypatch):
 def test_bad_options_are_refused(options, text):
     with pytest.raises((TypeError, ValueError), match=text):
         sweep(never, {"rate": [1]}, **options)
+
+
+@pytest.mark.parametrize("option", [{"compute": False}, {"accept": "text/plain"}])
+def test_an_option_that_was_meant_for_the_function_causes_a_warning(tmp_path, option):
+    def fetch(rate, compute=True, accept=""):
+        return rate
+
+    plain_map = functools.partial(parallelz.map, **sweep.keywords)
+    for run, items in (sweep, {"rate": [1]}), (plain_map, [1]):
+        with pytest.warns(UsageWarning, match=f"{min(option)}= is an option of the map") as got:
+            run(fetch, items, cache=tmp_path, **option)
+        assert len(got) == 1
 
 
 def test_cells_that_differ_only_in_ignored_axes_draw_alike():
