@@ -146,9 +146,8 @@ def test_a_map_on_forks_shows_bars_and_figures_and_can_be_stopped(lab: Lab) -> N
     lab.run(connecting)
     lab.run(mapping)
     lab.wait_for(mapping, "surveying 1", "site 1: 50%", "1/2")
-    lab.page.wait_for(
-        f"notebook.content.widgets[{mapping}].outputArea.node.querySelector('img')"
-    )
+    output = f"notebook.content.widgets[{mapping}].outputArea.node"
+    lab.page.wait_for(f"Boolean({output}.querySelector('img'))")
     lab.do("notebook:interrupt-kernel")
     lab.wait_for(mapping, "KeyboardInterrupt")
     assert "new processes" not in lab.output(mapping)
