@@ -132,6 +132,7 @@ def test_endless_cells_are_refused(monkeypatch):
         ({"compute": "no"}, "True or False"),
         ({"accept": "0123456789"}, "accept needs a cache"),
         ({"accept": True, "cache": True}, "cannot hide your next edit"),
+        ({"accept": "text/plain", "cache": True}, "needs the word for one edit"),
     ],
 )
 def test_bad_options_are_refused(options, text):
@@ -139,7 +140,7 @@ def test_bad_options_are_refused(options, text):
         sweep(never, {"rate": [1]}, **options)
 
 
-@pytest.mark.parametrize("option", [{"compute": False}, {"accept": "text/plain"}])
+@pytest.mark.parametrize("option", [{"compute": False}, {"accept": "0123456789"}])
 def test_an_option_that_was_meant_for_the_function_causes_a_warning(tmp_path, option):
     def fetch(rate, compute=True, accept=""):
         return rate
