@@ -180,6 +180,20 @@ def functions_in(root: object, inside: Callable[[Any], Iterable[object]]) -> lis
     return [each for each in walk(root, _wrapped, inside=inside) if type(each) is FunctionType]
 
 
+class SentGlobals:
+    """Remembers which objects the global variables are that travel with a class."""
+
+    def __init__(self, kind: type) -> None:
+        self._bindings = [
+            (each.__globals__, name, each.__globals__.get(name))
+            for each in filter(is_sent_by_value, functions_in(kind, sent_with))
+            for name in facts_of(each.__code__).global_names
+        ]
+
+    def is_any_rebound(self) -> bool:
+        return any(names.get(name) is not value for names, name, value in self._bindings)
+
+
 def _wrapped(value: object) -> list[object]:
     try:
         return [object.__getattribute__(value, "__dict__").get("__wrapped__")]
