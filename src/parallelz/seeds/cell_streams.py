@@ -16,10 +16,10 @@ _DIGITS = 12  # so that 0.3 and 0.1 + 0.2 draw alike
 _INDEX_BYTES = 16
 
 
-def text_of(value: Any) -> str:  # noqa: ANN401 - a value as a row shows it
+def seed_text_of(value: Any) -> str:  # noqa: ANN401 - a value as a row shows it
     """Return the text that stands for a value in a seed. Equal numbers have the same text.
 
-    >>> text_of({"rate": 0.1 + 0.2, "layers": (8.0, True)})
+    >>> seed_text_of({"rate": 0.1 + 0.2, "layers": (8.0, True)})
     '{"layers":[8,1],"rate":0.3}'
     """
     if isinstance(value, int):
@@ -28,9 +28,9 @@ def text_of(value: Any) -> str:  # noqa: ANN401 - a value as a row shows it
         rounded = value if value.is_integer() else float(f"{value:.{_DIGITS}g}")
         return str(int(rounded)) if rounded.is_integer() else repr(rounded)
     if type(value) is tuple:
-        return f"[{','.join(map(text_of, value))}]"
+        return f"[{','.join(map(seed_text_of, value))}]"
     if type(value) is dict:
-        return f"{{{','.join(label_of(k) + text_of(value[k]) for k in sorted(value))}}}"
+        return f"{{{','.join(label_of(k) + seed_text_of(value[k]) for k in sorted(value))}}}"
     return json.dumps(value.isoformat() if isinstance(value, datetime.date) else value)
 
 
