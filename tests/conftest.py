@@ -29,6 +29,7 @@ from hypothesis import settings as hypothesis_settings
 
 from parallelz import settings
 from parallelz.engine.preloading import choice
+from parallelz.parallel_map import fallback_notice
 from parallelz.parallel_map.bare.choice import SWITCH_VARIABLE
 from parallelz.serialize.modules import program_settings
 from parallelz.system.imports import hook, snapshots
@@ -119,11 +120,12 @@ def no_gc_callback_of_hypothesis() -> None:
 def no_libraries_of_other_tests() -> Iterator[None]:
     """Keep the libraries that earlier tests have imported from changing how a map runs.
 
-    Otherwise each cluster of this process would preload all of them. Which tests come earlier
-    in a process differs from run to run.
+    Otherwise each cluster of this process would preload all of them, and some map would tell
+    of their threads. Which tests come earlier in a process differs from run to run.
     """
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(choice, "LIBRARIES", ())
+        patch.setattr(fallback_notice, "write_news", lambda _: None)
         yield
 
 

@@ -10,6 +10,6 @@ brings the `lazy_items`. Its `caller` runs that task. It leaves a result that is
 while the workers run (`collector`), and keeps a `display` of the progress and of their
 `output`. The `standby` looks after the workers, and forks their successors.
 
-`failures` and `breakpoints` are imported only when something goes wrong, and `notebook` only in
-a kernel.
+`failures` and `breakpoints` are imported only when something goes wrong, and `notebook` and
+`widgets` only in a kernel.
 """

@@ -1,0 +1,27 @@
+"""Shows the widgets that the bare forks of a kernel have sent; see `notebook`."""
+
+from __future__ import annotations
+
+import msgspec
+
+from parallelz.client.results.output.display import WIDGET_VIEW
+from parallelz.client.results.output.live_echo import LiveEcho
+from parallelz.client.wire.widgets import WidgetViews
+from parallelz.protocol.messages import WidgetsChanged
+
+
+class TaskWidgets:
+    """The kernel's copies of the widgets of one map."""
+
+    def __init__(self) -> None:
+        self._views = WidgetViews(lambda _: None)  # no task waits for the user's input
+        self._echo = LiveEcho(has_headings=False, is_only_copy=True)
+
+    def take(self, news: WidgetsChanged | bytes) -> None:
+        if isinstance(news, WidgetsChanged):
+            self._views.take(news)
+        elif WIDGET_VIEW in (display := msgspec.msgpack.decode(news))["data"]:
+            self._echo.show_widget(display)
+
+    def finish(self) -> None:
+        self._echo.finish()
