@@ -49,7 +49,7 @@ def hand_over(
             last = final
         elif final:
             yield from _beside_files(final, files, may_write=False)
-    if has_lost_items(destination, count):
+    if _has_lost_items(destination, count):
         warn_user(
             "the input of this imap has changed its length, but with copy=False, the"
             " tasks have got the items that it had at the call. Pass iter(items)",
@@ -61,7 +61,19 @@ def hand_over(
     return last
 
 
-def has_lost_items(destination: Destination, count: int | None) -> bool:
+def hand_over_last(destination: Destination, last: Batch) -> Generator[Batch, None, bool]:
+    """Yield what `hand_over` has held back, if anything; return whether the map may go on.
+
+    It may if the loop gets this batch, and the input has not changed its length before.
+    """
+    if not last:
+        return False
+    is_whole = not _has_lost_items(destination, destination.known_count)
+    yield last
+    return is_whole
+
+
+def _has_lost_items(destination: Destination, count: int | None) -> bool:
     """Return whether a map without copies has given `count` results, but its input differs."""
     call = destination.call
     if call.copy or not are_in_memory(call.sequences):
