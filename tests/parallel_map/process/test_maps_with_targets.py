@@ -75,6 +75,38 @@ with parallelz.Cluster(n=1, profile_dir="profile") as rc:
     output_of(tmp_path, source)
 
 
+METALS = """
+import sqlite3, time
+UNIT, _factor, loaded, _db, last_call = "m", 1, "", None, 0.0
+def set_unit(unit):
+    global UNIT, _factor
+    UNIT, _factor = unit, {"m": 1, "mm": 1000}[unit]
+def length(name):
+    global loaded, _db, last_call
+    if name != loaded:
+        loaded, _db = name, sqlite3.connect(":memory:")
+    last_call = time.time()
+    return _db.execute("select length(?)", [name]).fetchone()[0] * _factor, UNIT
+"""
+
+
+def test_a_target_keeps_its_bookkeeping_and_sends_all_that_a_setter_assigns(tmp_path):
+    install(tmp_path / "libs", "metals", {"metals.py": METALS})
+    source = """
+import os, sys, parallelz
+sys.path.insert(0, os.path.abspath("libs"))
+import metals
+metals.set_unit("mm")
+metals.length("tin")
+def measure(name):
+    print("computing")
+    return metals.length(name)
+print(parallelz.map(measure, ["tin"], n=1, context="spawn", cache="cache"))
+"""
+    assert output_of(tmp_path, source) == "computing\n[(3000, 'mm')]"
+    assert output_of(tmp_path, source) == "[(3000, 'mm')]"
+
+
 def test_the_cache_sees_edits_of_a_helper_beside_installed_packages(tmp_path):
     install(tmp_path, "gauges", {"gauges.py": ""})
     (tmp_path / "scale.py").write_text("import tuning\ndef gain(): return tuning.gain()")
