@@ -467,6 +467,19 @@ def test_beside_a_path_a_changed_file_counts_but_a_new_one_does_not(project):
 
 
 @pytest.mark.posix(reason="it runs a Bourne shell")
+def test_a_new_file_that_is_named_after_a_path_repeats_only_that_item(project):
+    f = function("def f(p): return shell(f'cat $(echo {p.absolute()} | sed s/shp$/prj/)')")
+    paths = [Path("maps", name) for name in ("a.1.shp", "b.shp")]
+    for each in paths:
+        write(each, 1)
+    assert project.run(f, paths) == (["", ""], 0)
+    write("maps/a.2.shp", 1)
+    write("maps/b.prj", 2)
+    assert project.run(f, paths) == (["", "2"], 1)
+    assert project.run(f, paths) == (["", "2"], 2)
+
+
+@pytest.mark.posix(reason="it runs a Bourne shell")
 def test_a_new_file_counts_if_the_program_gets_the_folder_of_a_path(project):
     f = function("def f(p): return shell(f'ls {p.parent.absolute()}').split()")
     write("papers/a", 1)

@@ -248,12 +248,23 @@ class Surroundings:
             return self._tail(name, int(stamp.partition(b" ")[0])) == stamp
         if role == CONTENT and (now := self._read(name, state)) is not None:
             return bool((stamp and now[0] == stamp) or (digest and now[1] == digest))
-        if role == TREE and (until := _UNTIL.fullmatch(stamp)):
-            # An edit gives a file a later time, so it drops out, and the stamps differ.
-            old = [k for k, time_ns in self._times_in(name).items() if time_ns <= int(until[1])]
-            if _digest((each, self.stamp((CONTENT, each))) for each in old) == until[2]:
-                return True
+        if role == TREE and self.additions(use, state) is not None:
+            return True
         return self.stamp(use) == stamp or bool(digest and self.state(use)[1] == digest)
+
+    def additions(self, use: Use, state: State) -> list[str] | None:
+        """Return a folder's files that are newer than a state from `without_additions`.
+
+        Return None for any other state, or if the earlier files have other stamps now.
+        """
+        if not (until := _UNTIL.fullmatch(state[0])):
+            return None
+        # An edit gives a file a later time, so it drops out, and the stamps differ.
+        times, until_ns = self._times_in(use[1]), int(until[1])
+        old = (each for each in times if times[each] <= until_ns)
+        if _digest((each, self.stamp((CONTENT, each))) for each in old) != until[2]:
+            return None
+        return [each for each in times if times[each] > until_ns]
 
     def last_change_ns(self, use: Use) -> int:
         """Return when a file in a folder was last changed or added, for `without_additions`."""
