@@ -55,6 +55,19 @@ def main():
             check(imap(f, (node for node in graph), chunksize=chunksize), range(12))
 main()
 """,
+    "nodes of a closure": """
+import sqlite3, threading
+def main():
+    graph, lock, db = new_graph(), threading.Lock(), sqlite3.connect(":memory:")
+    def degree(node):
+        return len(graph.get(node, ()))
+    def guarded(node):
+        with lock:
+            return degree(node) + db.execute("SELECT 0").fetchone()[0]
+    for f in degree, guarded:
+        check(imap(f, (node for node in graph)), range(12))
+main()
+""",
     "a list that grows by nodes": """
 GRAPH = new_graph()
 def degree(node):
