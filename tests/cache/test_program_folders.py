@@ -14,7 +14,7 @@ LOG = os.path.join("case", "log")
 
 def test_the_log_of_another_task_counts_only_after_an_edit(tmp_path):
     (tmp_path / "case").mkdir()
-    shelf, stored = Cache(tmp_path / "cache").shelf("f", b"digest"), {}
+    shelf, stored = Cache(tmp_path / "cache")._shelf("f", b"digest"), {}
 
     def write(text):
         (tmp_path / LOG).write_text(text)

@@ -19,7 +19,7 @@ RESULTS = [(b"small", ()), (b"x" * 300, []), (b"", [b"frame" * 9, b"other"]), (b
 
 
 def fill(cache, name="f", digest=DIGEST):
-    shelf = cache.shelf(name, digest)
+    shelf = cache._shelf(name, digest)
     shelf.add(zip(KEYS, RESULTS, strict=True), name, {"the code": digest})
     return shelf
 
@@ -63,11 +63,11 @@ def test_a_reader_follows_a_writer_that_may_be_killed_at_any_byte(cache):
 
 
 def test_programs_write_to_files_of_their_own(cache):
-    one = cache.shelf("f", DIGEST)
+    one = cache._shelf("f", DIGEST)
     other = in_another_program(one)
     for number, pair in enumerate(zip(KEYS, RESULTS, strict=True)):
         (one, other)[number % 2].add([pair], "f", {"the code": DIGEST})
-    assert cache.shelf("f", DIGEST).find(KEYS) == RESULTS
+    assert cache._shelf("f", DIGEST).find(KEYS) == RESULTS
     assert len(list(one.path.iterdir())) == 3
 
 
@@ -76,7 +76,7 @@ def test_the_limit_deletes_the_function_that_was_unused_for_longest(cache, tmp_p
         shelf = fill(cache, name)
         for path in (shelf.path, *shelf.path.iterdir()):
             os.utime(path, (age, age))
-    cache.shelf("used", DIGEST)
+    cache._shelf("used", DIGEST)
     small = Cache(tmp_path, bytes_max=sum(each.nbytes for each in cache.list()) + 100)
     shelf = fill(small, "new")
     assert {each.function for each in cache.list()} == {"used", "new"}
@@ -87,8 +87,8 @@ def test_the_limit_deletes_the_function_that_was_unused_for_longest(cache, tmp_p
 
 def test_the_limit_spares_old_results_whose_deletion_is_not_needed(cache, tmp_path):
     fill(cache, "summary")
-    cache.shelf("image", DIGEST).add([(KEYS[0], (bytes(50_000), ()))], "image", {"a": DIGEST})
-    movie = Cache(tmp_path, bytes_max=60_000).shelf("movie", DIGEST)
+    cache._shelf("image", DIGEST).add([(KEYS[0], (bytes(50_000), ()))], "image", {"a": DIGEST})
+    movie = Cache(tmp_path, bytes_max=60_000)._shelf("movie", DIGEST)
     movie.add([(KEYS[0], (bytes(20_000), ()))], "movie", {"a": DIGEST})
     assert {each.function for each in cache.list()} == {"summary", "movie"}
 
@@ -102,7 +102,7 @@ def test_a_key_keeps_all_its_records(cache):
 
 def test_a_common_record_is_written_once_and_again_after_clearing(cache):
     common = (b"c" * 16, (b"states", ()))
-    shelf = cache.shelf("f", DIGEST)
+    shelf = cache._shelf("f", DIGEST)
     for _ in range(2):
         for number in range(3):
             shelf.add([(number.to_bytes(16), (b"result", ()))], "f", {}, [common])
@@ -131,7 +131,7 @@ def test_the_cache_of_another_user_is_refused(cache, monkeypatch):
     owner = fill(cache).path.stat().st_uid
     monkeypatch.setattr(os, "geteuid", lambda: owner + 1)
     with pytest.raises(CannotCache, match="belongs to another user"):
-        cache.shelf("f", DIGEST)
+        cache._shelf("f", DIGEST)
 
 
 def test_listing_and_clearing_leave_other_files_and_formats_alone(cache, tmp_path, capsys):
@@ -150,7 +150,7 @@ def test_listing_and_clearing_leave_other_files_and_formats_alone(cache, tmp_pat
     assert main(["cache", "clear", "--dir", str(tmp_path), "--function", "f"]) == 0
     assert main(["cache", "--dir", str(tmp_path)]) == 0
     assert capsys.readouterr().out.count("<lambda>") == 1
-    assert cache.shelf("f", DIGEST).find(KEYS) == [None] * 4
+    assert cache._shelf("f", DIGEST).find(KEYS) == [None] * 4
     assert cache.clear() > 0
     assert cache.list() == []
     assert all(path.exists() for path in others)

@@ -25,7 +25,7 @@ def version(number, more=(), **defaults):
 
 
 def fill(cache, which, keys, value=b"result"):
-    shelf = cache.shelf("f", which.digest)
+    shelf = cache._shelf("f", which.digest)
     shelf.add([(key, (value, ())) for key in keys], "f", which.parts, (), which.defaults)
     for path in (
         shelf.path,
@@ -37,7 +37,7 @@ def fill(cache, which, keys, value=b"result"):
 
 
 def accept(cache, before, now):
-    shelf = cache.shelf("f", now.digest)
+    shelf = cache._shelf("f", now.digest)
     shelf.take_over(CacheAsOf(cache, before).earlier, now)
     return shelf
 
@@ -84,7 +84,7 @@ def test_the_word_for_an_edit_depends_on_both_ends():
 def test_an_entry_says_what_has_changed_and_is_deleted_alone(cache):
     fill(cache, version(1, scale="1"), KEYS)
     fill(cache, version(2, scale="1"), KEYS[:1])
-    assert [*cache.versions("f")] == [version(2, scale="1"), version(1, scale="1")]
+    assert [*cache._versions("f")] == [version(2, scale="1"), version(1, scale="1")]
     latest, earlier = cache.list()
     assert (latest.changes, earlier.changes) == ("", "the code of f has changed")
     assert cache.clear(earlier) == earlier.nbytes
@@ -146,7 +146,7 @@ def test_the_result_of_the_latest_code_wins(cache):
 
 def test_accepting_takes_no_room_in_a_full_cache(tmp_path):
     cache = Cache(tmp_path, bytes_max=30_000)
-    other = cache.shelf("other", bytes(16))
+    other = cache._shelf("other", bytes(16))
     other.add([(KEYS[0], (bytes(8000), ()))], "other", {CODE: b""})
     for path in (other.path, *other.path.iterdir()):
         os.utime(path, (1, 1))

@@ -695,7 +695,7 @@ def test_a_result_of_an_earlier_release_is_a_hit_until_its_file_is_newer(project
         write(name, name)
     keys = CallKeys(f, bool, {}, is_former=True)
     stored = [(keys.key_of((0, (each,), {}))[0], (b"\x80\x03K\x07.", ())) for each in items]
-    Cache("cache").shelf("f", keys.digest).add(stored, "f", keys.parts)
+    Cache("cache")._shelf("f", keys.digest).add(stored, "f", keys.parts)
     assert project.run(f, items) == ([7, 7], 2)
     for name in "ab":
         os.utime(name, (2**32, 2**32))

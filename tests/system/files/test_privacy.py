@@ -61,10 +61,10 @@ def drive(tmp_path, monkeypatch):
 def test_a_cache_on_such_a_drive_is_refused_each_time(drive, monkeypatch):
     for _ in range(2):
         with pytest.raises(CannotCache, match=r"ignores permissions.*Use cache=True"):
-            Cache(drive / "results").shelf("f", b"1")
+            Cache(drive / "results")._shelf("f", b"1")
     monkeypatch.setenv("IPYTHONDIR", str(drive))
     with pytest.raises(CannotCache, match="Set IPYTHONDIR"):
-        Cache().shelf("f", b"1")
+        Cache()._shelf("f", b"1")
 
 
 def test_a_profile_on_such_a_drive_moves_and_is_found_again(drive, tmp_path, monkeypatch):
