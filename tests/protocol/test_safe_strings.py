@@ -21,3 +21,9 @@ def test_a_repr_that_fits_in_no_memory_is_not_built():
         value = [value] * 1000
     with pytest.raises(ValueError, match=r"^chunksize must be 1 or more, not \[.{59}\.\.\.$"):
         check_chunksize(value)
+
+
+def test_a_container_that_holds_itself_is_quoted_as_by_repr():
+    parts = [{}]
+    parts[0]["all"] = parts
+    assert brief_repr([parts, parts]) == repr([parts, parts])

@@ -62,19 +62,22 @@ def brief_repr(value: object) -> str:
     return text if len(text) <= _BRIEF_LENGTH_MAX else f"{text[:_BRIEF_LENGTH_MAX]}..."
 
 
-def _repr_parts(value: Any) -> Iterator[str]:  # noqa: ANN401 - of any type
+def _repr_parts(value: Any, *outer: int) -> Iterator[str]:  # noqa: ANN401 - of any type
     """Yield the start of a repr lazily, because that of a container may not fit in memory."""
     kind = type(value)
     if kind in (str, bytes, bytearray):
         yield repr(value[:_BRIEF_LENGTH_MAX])
+    elif id(value) in outer:  # it contains itself
+        yield "...".join(_BRACKETS[kind])
     elif kind in (list, tuple, set, dict) and value:
+        outer += (id(value),)
         opening, closing = _BRACKETS[kind]
         for index, each in enumerate(value.items() if kind is dict else value):
             yield ", " if index else opening
             if kind is dict:
-                yield from chain(_repr_parts(each[0]), [": "], _repr_parts(each[1]))
+                yield from chain(_repr_parts(each[0]), [": "], _repr_parts(each[1], *outer))
             else:
-                yield from _repr_parts(each)
+                yield from _repr_parts(each, *outer)
         yield ",)" if kind is tuple and len(value) == 1 else closing
     else:
         yield repr_of(value)
