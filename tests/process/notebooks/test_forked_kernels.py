@@ -233,6 +233,20 @@ def fill(k):
     assert kernel.run("print(as_script(fill, [0]), fill(1))").text == "[0] 1\n"
 
 
+def test_an_object_can_write_to_its_array_although_a_cell_names_that(kernel):
+    pytest.importorskip("numpy")
+    shown = kernel.run("""
+import numpy, types
+field = numpy.zeros(2)
+solver = types.SimpleNamespace(work=field)
+def solve(k):
+    solver.work[:] = k
+    return int(field.sum()), field.flags.writeable
+print(forked(solve, [3]), field.flags.writeable)
+""")
+    assert shown.text.endswith("[(6, False)] True\n")
+
+
 def test_tasks_cannot_use_the_prompt_but_have_an_event_loop(kernel):
     shown = kernel.run("""
 import asyncio

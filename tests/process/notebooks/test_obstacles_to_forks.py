@@ -87,6 +87,59 @@ def test_an_obstacle_counts_as_long_as_it_lasts(kernel, block, reason):
     assert after == "none"
 
 
+KEPT = {
+    "global": ("def get():\n global d\n d = d or tempfile.mkdtemp()", "kept.get calls mkdtemp"),
+    "attribute": ("def get(job): job.name = os.getpid()", "kept.get calls getpid"),
+    "dict": ("D = {}\ndef get(): D[0] = os.getpid()", "kept.get calls getpid"),
+    "property": (
+        "class A:\n @functools.cached_property\n def get(self): return os.getpid()",
+        "kept.get calls getpid",
+    ),
+    "append": ("D = []\ndef get(): D.append(os.getpid())", "kept.get calls getpid"),
+    "alias": ("from uuid import uuid4 as new\nNAME = new()", "calls new"),
+    "drawn": ("NAME = f'in{random.randint(0, 999)}'", "makes a unique name"),
+    "clock": ("import time\nNAME = time.strftime('%M%S%f')", "makes a unique name"),
+    "date": ("import time\nNAME = time.strftime('%F')\nX = random.random()", "none"),
+    "held": (
+        "import argparse\nA = argparse.Namespace(r=random.Random())",
+        "a random generator",
+    ),
+    "local": ("def get(d): d[0] = os.getpid()", "none"),
+    "constructor": ("class A:\n def __init__(self): self.name = os.getpid()", "none"),
+    "memory": ("work = mmap.mmap(-1, 8)", "calls mmap"),
+    "file": ("with tempfile.TemporaryFile() as work: pass", "calls TemporaryFile"),
+    "thread": ("own = threading.local()\nown.rng = random.Random()", "a random generator"),
+    "stream": (
+        "def draw(rng): yield rng.random()\nnoise = draw(random)",
+        "keeps a generator",
+    ),
+    "list": ("chains = [(0, random.Random())]", "a random generator"),
+    "sqlite": ("db = sqlite3.connect(':memory:')\ndb.close()", "a connection of SQLite"),
+    "library": ("log = logging.getLogger()\nout = sys.stdout", "none"),
+}
+
+
+@pytest.mark.parametrize("kind", KEPT)
+def test_what_a_module_keeps_for_one_process_counts(kernel, kind):
+    code, reason = KEPT[kind]
+    imports = "import functools, logging, mmap, os, random, sqlite3, sys, tempfile, threading\n"
+    shown = kernel.run(f"with module('kept_{kind}', {imports + code!r}):\n    obstacle()")
+    assert shown.text.replace(f"kept_{kind}", "kept").endswith(f"{reason}\n")
+
+
+def test_a_transaction_of_sqlite_counts_only_for_an_imap(kernel):
+    shown = kernel.run("""
+import sqlite3
+with contextlib.closing(sqlite3.connect("runs.db")) as database:
+    database.execute("begin immediate")
+    obstacle()
+    obstacle(is_lazy=True)
+    database.commit()
+    obstacle(is_lazy=True)
+""")
+    assert shown.text == "none\nthe kernel has locked a file\nnone\n"
+
+
 def test_only_an_unseeded_generator_of_numpy_counts(kernel):
     pytest.importorskip("numpy")
     shown = kernel.run("""

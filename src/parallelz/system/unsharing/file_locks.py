@@ -18,6 +18,8 @@ from typing import IO
 
 from parallelz.system.unsharing.descriptors import OpenDescriptor
 
+ANY_LOCK = b"\nlock:"
+
 
 def share_locks(
     files: Iterable[OpenDescriptor], substitute: Callable[[object, object], object]
@@ -53,11 +55,14 @@ def share_locks(
     return after_task
 
 
-def locked_among(files: Iterable[OpenDescriptor]) -> dict[int, OpenDescriptor]:
-    return {each.fd: each for each in files if each.is_regular and _is_locked(each.fd)}
+def locked_among(
+    files: Iterable[OpenDescriptor], kind: bytes = b" FLOCK "
+) -> dict[int, OpenDescriptor]:
+    """Return the files with a lock of that `kind`, which may also be `ANY_LOCK`."""
+    return {each.fd: each for each in files if each.is_regular and _is_locked(each.fd, kind)}
 
 
-def _is_locked(fd: int) -> bool:
+def _is_locked(fd: int, kind: bytes) -> bool:
     with contextlib.suppress(OSError):  # a library has closed it in this fork
-        return b" FLOCK " in Path(f"/proc/self/fdinfo/{fd}").read_bytes()
+        return kind in Path(f"/proc/self/fdinfo/{fd}").read_bytes()
     return False
