@@ -87,7 +87,7 @@ def site(profile_dir: Path) -> Iterator[Site]:
         "overview",
         "usage",
         "usual",
-        "running",
+        "stacks",
         "runs",
         "stream",
         "search",

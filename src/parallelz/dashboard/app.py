@@ -69,7 +69,7 @@ def make_app(cluster: WatchedCluster, watch: LiveState, access: Access) -> Starl
             _number(request, "count") or FOUND_COUNT,
         ),
         "task": lambda request: records.task(request.query_params.get("id", "")),
-        "running": lambda request: watch.running(
+        "stacks": lambda request: watch.running(
             _number(request, "engine") or 0, request.query_params.get("id", "")
         ),
         "profile": lambda request: watch.profile(_time(request, "seconds") or PROFILE_S),

@@ -22,7 +22,7 @@ export class Page {
     this.isOver = task.status !== "pending";
     const engine = !this.isOver && /(?<!which) has been running on engine (\d+) for/.exec(task.why);
     // While a call holds the GIL, the engine cannot tell the output.
-    this.running = engine ? { ...this.running, stack: "", ...(await ask("running", { engine: engine[1], id: this.id })) } : {};
+    this.running = engine ? { ...this.running, stack: "", ...(await ask("stacks", { engine: engine[1], id: this.id })) } : {};
     const outputs = () => [...this.body.querySelectorAll("pre.output")];
     const scrolled = outputs().filter((pre) => !isAtEnd(pre));
     show(this.body, this.parts({ ...task, ...this.running }));
