@@ -1,4 +1,4 @@
-"""Workers reuse the long containers of shared data, and no task sees another one's changes."""
+"""Workers reuse the long containers of a function, and no task sees another one's changes."""
 
 import subprocess
 import sys
@@ -8,7 +8,7 @@ import pytest
 pytestmark = pytest.mark.process
 
 SCRIPT = """
-import sys
+import gzip, sys
 from functools import partial
 import parallelz
 
@@ -32,16 +32,23 @@ def score(model, k):
             model.words.popitem()
     return found, is_reused
 
+def log(model, k):
+    if k == 69:
+        model.words["log"] = gzip.open("log.gz", "wb")  # only its end writes it
+        model.words["log"].write(b"done")
+
 if __name__ == "__main__":
     options = dict(n=1, progress=False, context=sys.argv[1] or None)
     model, items = Model(), range(70)
     model.keeps = False
     bound = parallelz.map(partial(score, model), items, **options)
     model.keeps = True
-    repeated = parallelz.map(score, [model] * 70, items, **options)
-    for results in (bound, repeated):
+    keeping = parallelz.map(partial(score, model), items, **options)
+    for results in (bound, keeping):
         assert [found for found, _ in results] == [(0, 45_001, 0)] * 70, results
         assert any(is_reused for _, is_reused in results[64:]), results
+    parallelz.map(log, [model] * 70, items, **options)
+    assert gzip.open("log.gz").read() == b"done"
 """
 
 
