@@ -6,7 +6,7 @@ import contextlib
 import socket
 from functools import lru_cache
 
-from parallelz.system.memory.heap import tracked_objects
+from parallelz.system.memory.heap import tracked_instances
 from parallelz.system.processes import descendants
 from parallelz.system.processes.forks import open_descriptors
 from parallelz.system.python.named_classes import imported, instances
@@ -50,9 +50,7 @@ def _search_owners(
     outgoing: frozenset[int], _inodes: object, *, are_shared: bool, is_lazy: bool
 ) -> str:
     """Search all objects. That is slow, so it is repeated only if a pipe or socket is new."""
-    kinds, objects = imported(_PROGRAM, _PIPE, *_RECONNECTING), tracked_objects()
-    wanted = {kind for kind in {*map(type, objects)} if issubclass(kind, kinds)}
-    objects = [each for each in objects if type(each) in wanted]
+    objects = tracked_instances(imported(_PROGRAM, _PIPE, *_RECONNECTING))
     for name, attribute in () if are_shared else _RECONNECTING.items():
         for each in instances(objects, name):
             with contextlib.suppress(AttributeError):  # it is not connected
