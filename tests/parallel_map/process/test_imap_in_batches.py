@@ -48,8 +48,11 @@ def numbers(tmp_path):
 def test_only_spare_items_are_read_far_ahead(numbers, input_of, ahead):
     items = input_of(numbers)
     with quiet_imap(int, items) as results:
-        assert [*itertools.islice(results, 900)] == [*range(900)]
-    assert int(next(items)) - 900 in ahead
+        # A long batch may empty the window, but not at two places that are so close.
+        assert [*itertools.islice(results, 880)] == [*range(880)]
+        taken = int(next(items))
+        assert [*itertools.islice(results, 20)] == [k for k in range(880, 901) if k != taken][:20]
+    assert max(taken - 880, int(next(items)) - 901) in ahead
 
 
 @needs_pread
