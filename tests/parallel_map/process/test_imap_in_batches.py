@@ -13,6 +13,7 @@ import parallelz
 from parallelz.client.maps import imap
 from parallelz.client.maps.spare_items import is_fixed, spare_count
 from parallelz.parallel_map import slow_maps, window
+from parallelz.parallel_map.bare import lazy_run
 from parallelz.system.unsharing.files import OpenFiles
 
 pytestmark = pytest.mark.process
@@ -45,7 +46,9 @@ def numbers(tmp_path):
         pytest.param(lambda file: (line for line in file), range(9), id="generator"),
     ],
 )
-def test_only_spare_items_are_read_far_ahead(numbers, input_of, ahead):
+def test_only_spare_items_are_read_far_ahead(numbers, input_of, ahead, monkeypatch):
+    # On a busy machine, any item may be slow, and the map would go on past it.
+    monkeypatch.setattr(lazy_run, "WAITING_PER_WORKER_MAX", 0)
     items = input_of(numbers)
     with quiet_imap(int, items) as results:
         # A long batch may empty the window, but not at two places that are so close.
