@@ -54,7 +54,8 @@ def test_only_spare_items_are_read_far_ahead(numbers, input_of, ahead, monkeypat
         # A long batch may empty the window, but not at two places that are so close.
         assert [*itertools.islice(results, 880)] == [*range(880)]
         taken = int(next(items))
-        assert [*itertools.islice(results, 20)] == [k for k in range(880, 901) if k != taken][:20]
+        others = [k for k in range(880, 901) if k != taken]
+        assert [*itertools.islice(results, 20)] == others[:20]
     assert max(taken - 880, int(next(items)) - 901) in ahead
 
 
