@@ -9,11 +9,12 @@ from parallelz.pitfalls.filled_variables import check_lost
 
 @pytest.mark.parametrize(
     ("body", "rest", "is_refused"),
-    [("pass", "", True), ("print(k)", "", False), ("print(k)", "len(rows)", True)],
+    [("pass", "", True), ("print(k)", "", False), ("print(k)", "len({})", True)],
 )
 def test_a_function_that_prints_needs_a_reader(monkeypatch, body, rest, is_refused):
-    cell = f"rows = []\ndef f(k):\n    rows.append(k)\n    {body}\n{rest}"
+    rows = "rows_of_this_cell"  # other tests count as the user's modules, and may read `rows`
+    cell = f"{rows} = []\ndef f(k):\n    {rows}.append(k)\n    {body}\n{rest.format(rows)}"
     monkeypatch.setattr(sys.modules["__main__"], "_ih", [cell], raising=False)
     variables = {"__name__": "__main__"}
     exec(cell, variables)
-    assert [name for name, _ in check_lost(variables["f"], {"rows"})] == ["rows"] * is_refused
+    assert [name for name, _ in check_lost(variables["f"], {rows})] == [rows] * is_refused
