@@ -407,6 +407,7 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
         "-q",
         "-n0",
         "-pno:cacheprovider",
+        "--all",
         pyfuncitem.nodeid,
     ]
     done = subprocess.run(

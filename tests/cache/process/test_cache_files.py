@@ -185,6 +185,8 @@ def change_one(draw, project):
 @pytest.mark.parametrize("seed", [1, *extended(2)])
 @pytest.mark.parametrize("way", [*list(WAYS)[: -len(LIBRARIES)], *extended(*LIBRARIES)])
 def test_after_any_change_a_cached_map_equals_a_plain_one(project, way, seed):
+    if way == "polars" and isinstance(project, BareProject):
+        pytest.skip("the plain loop starts the threads of polars, after which no map forks")
     if way in LIBRARIES:
         pytest.importorskip(way)
     draw, source = random.Random(f"{way} {seed}"), READER.format(WAYS[way])
