@@ -24,7 +24,8 @@ from parallelz.client.results import debugger
 pytestmark = pytest.mark.process
 
 TIMEOUT_S = 30
-GUIDE = (Path(__file__).parents[3] / "docs" / "debugging.md").read_text()
+PAGE = Path(__file__).parents[3] / "docs" / "troubleshooting.md"
+GUIDE = PAGE.read_text("utf-8").partition("\n## Debugging\n")[2]
 OPTIONS = doctest.ELLIPSIS | doctest.NORMALIZE_WHITESPACE
 
 Type = Callable[..., None]
