@@ -182,6 +182,23 @@ def attempt(number):
 assert found == 17
 """,
     ),
+    "A map inside your library": (
+        """
+import random
+
+def draw(row):
+    return os.getpid(), random.random()
+""",
+        """
+own_pids, own_draws = zip(*fit_all(draw, range(4), seed=1))
+with parallelz.using(n=1):
+    engine_pids = parallelz.map(lambda _: os.getpid(), [0])
+    pids, draws = zip(*fit_all(draw, range(4), n_jobs=-1, seed=1))
+assert set(own_pids) == {os.getpid()}
+assert set(pids) == set(engine_pids)
+assert draws == own_draws
+""",
+    ),
 }
 
 
