@@ -27,7 +27,7 @@ HEADINGS = {
 @pytest.mark.parametrize("name", HEADINGS)
 @pytest.mark.posix(reason="it writes scripts of batch systems")
 def test_a_section_shows_the_head_of_the_script_that_the_example_makes(name: str) -> None:
-    page = (PAGES / "reference" / "batch_systems.md").read_text("utf-8")
+    page = (PAGES / "batch.md").read_text("utf-8").partition("\n## The systems\n")[2]
     shown = page.partition(f"### {HEADINGS[name]}\n\n```\n")[2].partition("```")[0]
     found = re.search(r"^options = (\{.*?\})$", page, re.DOTALL | re.MULTILINE)
     assert shown
@@ -47,4 +47,4 @@ def test_a_section_shows_the_head_of_the_script_that_the_example_makes(name: str
 
 
 def test_the_page_of_kubernetes_shows_the_manifest() -> None:
-    assert f"```yaml\n{TEMPLATE}```\n" in (PAGES / "kubernetes.md").read_text("utf-8")
+    assert f"```yaml\n{TEMPLATE}```\n" in (PAGES / "hosts.md").read_text("utf-8")

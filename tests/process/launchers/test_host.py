@@ -42,7 +42,7 @@ pytestmark = [
     pytest.mark.filterwarnings("ignore:the controller has not answered"),  # during a break
 ]
 
-TUTORIAL = Path(__file__).parents[3] / "docs" / "laptop.md"
+TUTORIAL = Path(__file__).parents[3] / "docs" / "batch.md"
 IPCLUSTERZ = [sys.executable, "-m", "parallelz.cli.ipclusterz"]
 # In the watcher, the notice about the queue then comes later than the default timeout.
 SHORT_DEFAULTS = """\
@@ -328,7 +328,8 @@ def on_laptop(centre: Centre, program: str) -> str:
 
 
 def test_the_tutorial_runs_without_shared_files(centre: Centre, slurm: Slurm) -> None:
-    evening, morning, later, _ = re.findall(r"(?s)```python\n(.*?)```", TUTORIAL.read_text())
+    section = TUTORIAL.read_text().split("\n## From your laptop\n")[1].split("\n## ")[0]
+    evening, morning, later, _ = re.findall(r"(?s)```python\n(.*?)```", section)
     centre.configure(NO_QUEUE_NOTICE)
     assert on_laptop(centre, evening) == ""
     wait_until(lambda: slurm.run("squeue", "-h", "-o", "%T") == "RUNNING")

@@ -36,7 +36,7 @@ from parallelz.transport.security import read_connection_file
 
 pytestmark = pytest.mark.service
 
-PAGE = Path(__file__).parents[3] / "docs" / "kubernetes.md"
+PAGE = Path(__file__).parents[3] / "docs" / "hosts.md"
 FORWARD = Path(__file__).parents[2] / "support" / "fake_port_forward.py"
 IMAGE = "registry.example.org/engines"  # any will do
 

@@ -157,7 +157,7 @@ def test_the_template_of_the_manual_has_variables_and_a_log(
 def test_the_array_of_the_manual_runs_while_elements_wait_and_is_cancelled(
     tmp_path: Path,
 ) -> None:
-    template = job_template("reference/batch_systems.md", "Job arrays")
+    template = job_template("batch.md", "Job arrays")
     template = template.replace("~/env/bin", sysconfig.get_path("scripts"))
     two_at_a_time = template.replace("#$ -o", "#$ -tc 2\n#$ -o")
     cluster = sge_cluster(tmp_path, 3, template=two_at_a_time)

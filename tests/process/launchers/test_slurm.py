@@ -552,6 +552,6 @@ def test_the_mpi_template_of_the_manual_gives_ranks(
     activate_environment(monkeypatch)
     monkeypatch.setenv("OMPI_ALLOW_RUN_AS_ROOT", "1")
     monkeypatch.setenv("OMPI_ALLOW_RUN_AS_ROOT_CONFIRM", "1")
-    with slurm_cluster(tmp_path, 2, template=job_template("mpi.md", "In a batch job")) as rc:
+    with slurm_cluster(tmp_path, 2, template=job_template("hosts.md", "MPI")) as rc:
         assert rc[:].apply_async(total, 1).get(TIMEOUT_S) == [2, 2]
         assert rc[:]["mpi_rank"] == [0, 1]
