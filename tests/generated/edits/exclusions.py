@@ -128,45 +128,40 @@ def _is_imported_late(home: str, step: Step) -> bool:
 
 RULES = {
     uses_linecache: Sentence(
-        "sweeps.md", "A file changes, and your code uses it only through `linecache`"
+        "limits.md", "A file changes, and your code uses it only through `linecache`"
     ),
     c_library_reads_unnamed_file: Sentence(
-        "sweeps.md",
+        "cache.md",
         "C library finds a changed file by itself, and no string in your code or arguments "
         "names it",
     ),
     c_library_shares_folder: Sentence(
-        "sweeps.md",
+        "cache.md",
         "A C library reads a changed file in a folder that you name, and the task also writes "
         "into that folder, or reads there with Python",
     ),
     c_library_reads_file_with_old_time: Sentence(
-        "sweeps.md", "the file changes but keeps its size and modification time"
+        "limits.md", "the file changes but keeps its size and modification time"
     ),
     late_method_keeps_computed_file: Sentence(
-        "sweeps.md",
-        "a `cached_property` or a method with `functools.cache` keeps its data. Only a module",
+        "cache.md", "keeps a file's data in a `cached_property` or a cached method"
     ),
     memo_has_read_in_thread: Sentence(
-        "sweeps.md", "A memoized function reads a file in a thread of its own"
+        "limits.md", "A memoized function reads a file in a thread of its own"
     ),
     enum_has_old_variable: Sentence(
-        "sweeps.md",
+        "limits.md",
         "while engines run, and one of your modules has put its value into an `Enum`",
     ),
     keeps_computed_file_in_dict: Sentence(
-        "sweeps.md",
-        "A file with a computed name changes, and tasks keep its data in an entry of a global "
-        "dict, or in the `cached_property` of an object in such a dict",
+        "cache.md", "Tasks keep a file's data in a global dict"
     ),
-    program_has_filled_own_memo: Sentence(
-        "sweeps.md", "in a memo of your own that your program has begun to fill"
-    ),
+    program_has_filled_own_memo: Sentence("cache.md", "or another memo of your own"),
     keeps_data_until_restart: Sentence(
-        "reference/cache.md", "If you keep the data in another way, restart the engines"
+        "cache.md", "Running engines keep the old data even if the name is not computed"
     ),
     late_module_hides_code: Sentence(
-        "sweeps.md", "in code that only a registry or `__subclasses__()` finds"
+        "cache.md", "in code that only a registry or `__subclasses__()` finds"
     ),
 }
 
@@ -185,6 +180,6 @@ def lacks_called_vectorize(output: str) -> bool:
 
 ERROR_RULES = {
     lacks_called_vectorize: Sentence(
-        "reference/rare_limits.md", "with `otypes` cannot be pickled once you have called it"
+        "limits.md", "with `otypes` cannot be pickled once you have called it"
     ),
 }
