@@ -20,10 +20,12 @@ def _exists(directory: Path, link: str) -> bool:
     return target.exists() and (not anchor or anchor in _anchors(target))
 
 
-def test_the_source_names_only_pages_that_exist() -> None:
+def test_the_source_and_the_examples_name_only_pages_that_exist() -> None:
+    sources = ["src/**/*.py", "examples/*.py", "examples/*.ipynb"]
     named = {
         link
-        for source in ROOT.glob("src/**/*.py")
+        for pattern in sources
+        for source in ROOT.glob(pattern)
         for link in re.findall(r"docs/[\w/]+\.md(?:#[\w-]+)?", source.read_text("utf-8"))
     }
     assert named
@@ -43,7 +45,7 @@ def test_links_outside_the_manual_lead_somewhere() -> None:
 def test_links_of_the_manual_lead_somewhere() -> None:
     broken = [
         (page.name, link)
-        for page in [*PAGES, *ROOT.glob("docs/reference/*.md")]
+        for page in PAGES
         for link in re.findall(
             r"\]\(([\w./]+\.md(?:#[\w-]+)?|#[\w-]+)\)", page.read_text("utf-8")
         )
@@ -57,3 +59,9 @@ def test_the_readme_lists_every_page() -> None:
     unlisted = {page.stem for page in PAGES if f"(docs/{page.name})" not in readme}
     including_other_files = {"architecture", "benchmarks", "changelog", "contributing"}
     assert unlisted == {"index", *including_other_files}
+
+
+def test_the_table_of_contents_lists_every_page() -> None:
+    index = (ROOT / "docs" / "index.md").read_text("utf-8")
+    listed = "".join(re.findall(r":hidden:\n(.*?)```", index, re.DOTALL)).split()
+    assert sorted([*listed, "index"]) == sorted(["api/index", *(page.stem for page in PAGES)])

@@ -8,6 +8,7 @@ import os
 import re
 import subprocess
 import sys
+import sysconfig
 from pathlib import Path
 
 import pytest
@@ -19,8 +20,7 @@ pytestmark = pytest.mark.process
 ROOT = Path(__file__).parents[3]
 OPTIONS = doctest.ELLIPSIS | doctest.NORMALIZE_WHITESPACE
 SCRIPT_TIMEOUT_S = 120
-TUTORIAL = (ROOT / "docs" / "first_steps.md").read_text("utf-8")
-OVERNIGHT = "## Let it run overnight"  # notebook cells above, scripts below
+README = (ROOT / "README.md").read_text("utf-8")
 
 
 def _python_blocks(text: str) -> list[str]:
@@ -90,13 +90,24 @@ def test_sessions_with_joblib_also_run_as_scripts(tmp_path: Path) -> None:
             _output_of(script, tmp_path)
 
 
+def _environment(directory: Path) -> dict[str, str]:
+    """Return an environment with this Python's commands, and the profiles of ``directory``."""
+    return {
+        **os.environ,
+        "IPYTHONDIR": str(directory),
+        "MPLBACKEND": "agg",
+        "PATH": os.pathsep.join([sysconfig.get_path("scripts"), os.environ["PATH"]]),
+        "PYTHONUNBUFFERED": "1",  # stdout and stderr keep their order, as in a terminal
+    }
+
+
 def _output_of(script: str, directory: Path) -> str:
     """Run a script in a new interpreter, with the profiles of ``directory``."""
     (directory / "script.py").write_text(script)
     run = subprocess.run(
         [sys.executable, "script.py"],
         cwd=directory,
-        env={**os.environ, "IPYTHONDIR": str(directory), "MPLBACKEND": "agg"},
+        env=_environment(directory),
         capture_output=True,
         text=True,
         timeout=SCRIPT_TIMEOUT_S,
@@ -106,58 +117,128 @@ def _output_of(script: str, directory: Path) -> str:
     return run.stdout
 
 
-def _assert_page_shows(page: str, output: str) -> None:
-    shown = "".join(re.findall(r"^```text\n(.*?)^```", page, re.DOTALL | re.MULTILINE))
-    assert shown
+def _assert_shows(shown: str, output: str) -> None:
     assert doctest.OutputChecker().check_output(shown, output, OPTIONS), output
 
 
-STARS = """
-stars = [*range(412), "Vega", *range(87)]
-def fit(star):
-    if star == "Vega" and is_dark:
-        raise ValueError("no light curve")
-    return repr(star)
-"""
+def _blocks(text: str) -> list[tuple[str, str]]:
+    """Return the language and the text of each fenced block."""
+    return re.findall(r"^```(\w*)\n(.*?)^```", text, re.DOTALL | re.MULTILINE)
+
+
+def _shell(command: str, directory: Path) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        ["sh", "-c", command],
+        cwd=directory,
+        env=_environment(directory),
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        timeout=SCRIPT_TIMEOUT_S,
+        check=False,
+    )
+
+
+def _without_progress(output: str) -> str:
+    """Drop the bars, and the early report of a failure, which only a slow map prints."""
+    progress = r"^(\w+: +\d+%\|.*|.* The other tasks continue\.)\n"
+    return re.sub(progress, "", output, flags=re.MULTILINE)
+
+
+def _apply(diff: str, directory: Path) -> None:
+    """Edit the one script that has the lines which ``diff`` removes."""
+    lines = diff.splitlines(keepends=True)
+    old, new = ("".join(each[1:] for each in lines if each[0] == sign) for sign in "-+")
+    [script] = [each for each in directory.glob("*.py") if old in each.read_text("utf-8")]
+    script.write_text(script.read_text("utf-8").replace(old, new), "utf-8")
+
+
+def _follow(tutorial: str, directory: Path) -> None:
+    """Do as a reader does: save the named scripts, edit them, and type the commands."""
+    output, command_count = "", 0
+    for language, text in _blocks(tutorial):
+        if language == "python" and (named := re.match(r"# (\w+\.py)\n", text)):
+            (directory / named[1]).write_text(text, "utf-8")
+        elif language == "diff":
+            if offer := re.search(r"accept='\w+'", output):  # it differs between Pythons
+                text = re.sub(r'accept="\w+"', offer[0], text)
+            _apply(text, directory)
+        elif language == "console":
+            for step in re.split(r"^\$ ", text, flags=re.MULTILINE)[1:]:
+                command, _, shown = step.partition("\n")
+                run = _shell(command, directory)
+                assert run.returncode == 0, run.stdout
+                output = _without_progress(run.stdout)
+                _assert_shows(re.sub(r"(?<=accept=')\w+", "...", shown), output)
+                command_count += 1
+    assert command_count > 0
+
+
+def _page(name: str) -> str:
+    return (ROOT / "docs" / f"{name}.md").read_text("utf-8")
+
+
+def test_the_index_begins_with_the_examples_of_the_readme() -> None:
+    assert _blocks(_page("index"))[:4] == _blocks(README)[:4]
 
 
 def test_the_first_example_gives_the_list_of_its_loop(tmp_path: Path) -> None:
-    example, *_ = _python_blocks((ROOT / "README.md").read_text("utf-8"))
-    assert example.strip() in (ROOT / "docs" / "index.md").read_text("utf-8")
-    loop, parallel = example.strip().rsplit("\n", 1)
-    script = f"is_dark = False{STARS}{loop}\nbefore = fits\n{parallel}\nprint(fits == before)"
-    assert _output_of(script, tmp_path) == "True\n"
+    loop, parallel = _python_blocks(README)[0].strip().rsplit("\n", 1)
+    script = f"stars, fit = range(500), repr\n{loop}\nbefore = fits\n{parallel}\n"
+    assert _output_of(f"{script}print(fits == before)", tmp_path) == "True\n"
 
 
-def test_the_first_example_fails_as_the_readme_shows(tmp_path: Path) -> None:
-    page = (ROOT / "README.md").read_text("utf-8")
-    shown = page.partition("```text\n")[2].partition("```")[0]
-    assert shown in (ROOT / "docs" / "index.md").read_text("utf-8")
-    parallel = _python_blocks(page)[0].strip().rpartition("\n")[2]
-    (tmp_path / "stars.py").write_text(f"import parallelz\nis_dark = True{STARS}{parallel}")
-    run = subprocess.run(
-        [sys.executable, "stars.py"], cwd=tmp_path, capture_output=True, text=True, check=False
-    )
-    _, _, error = shown.partition("\n")  # only a terminal shows the bar
-    error = re.sub(r"\d+ results", "... results", error)  # their number varies
-    assert doctest.OutputChecker().check_output(error, run.stderr, OPTIONS), run.stderr
+STUDY = """
+import os, signal, time
+import parallelz
+
+signal.signal(signal.SIGINT, signal.default_int_handler)
+
+def simulate(rate, rep):
+    if (rate, rep) == (0.2, 162) and not os.path.exists(f"{rep}.seen"):
+        open(f"{rep}.seen", "w").close()
+        os.kill(os.getppid(), signal.SIGINT)  # the worker is a fork of the script
+        time.sleep(60)
+    return parallelz.rng().random()
+"""
 
 
-def test_the_second_example_prints_what_its_comment_says(tmp_path: Path) -> None:
-    _, script, *_ = _python_blocks((ROOT / "README.md").read_text("utf-8"))
+def test_the_sweep_of_the_readme_resumes_after_ctrl_c(tmp_path: Path) -> None:
+    _, (_, sweep), (_, session), *_ = _blocks(README)
+    same = "assert rows == parallelz.sweep(simulate, grid, seed=1)"
+    (tmp_path / "study.py").write_text(f"{STUDY}{sweep}{same}")
+    assert "KeyboardInterrupt" in _shell("python study.py", tmp_path).stdout
+    resumed = _shell("python study.py", tmp_path)
+    assert resumed.returncode == 0, resumed.stdout
+    found = session.splitlines()[-1].replace("412", r"[1-9]\d{0,2}")  # their number varies
+    assert re.match(found, resumed.stdout), resumed.stdout
+
+
+def test_the_cluster_of_the_readme_prints_what_its_comment_says(tmp_path: Path) -> None:
+    _, _, script, *_ = _python_blocks(README)
     assert _output_of(script, tmp_path) == script.rpartition("  # ")[2]
 
 
 @pytest.mark.extended
-def test_the_cells_of_the_tutorial_print_what_the_page_shows(tmp_path: Path) -> None:
-    cells = TUTORIAL.partition(OVERNIGHT)[0]
-    _assert_page_shows(cells, _output_of("".join(_python_blocks(cells)), tmp_path))
+def test_the_cells_of_the_first_steps_print_what_the_page_shows(tmp_path: Path) -> None:
+    page = _page("first_steps")
+    shown = "".join(text for language, text in _blocks(page) if language == "text")
+    _assert_shows(shown, _output_of("".join(_python_blocks(page)), tmp_path))
     assert (tmp_path / "best.csv").read_text("utf-8").count("\n") == 4
     assert (tmp_path / "epidemics.png").stat().st_size > 10_000
 
 
-def test_each_script_of_the_tutorial_runs_by_itself(tmp_path: Path) -> None:
-    scripts = TUTORIAL.partition(OVERNIGHT)[2]
-    with Cluster(n=1, profile_dir=tmp_path / "profile_default"):
-        outputs = [_output_of(script, tmp_path) for script in _python_blocks(scripts)]
-    _assert_page_shows(scripts, "".join(outputs))
+@pytest.mark.extended
+@pytest.mark.parametrize("name", ["sweeps", "pipeline"])
+def test_a_reader_of_the_tutorial_sees_what_it_shows(name: str, tmp_path: Path) -> None:
+    _follow(_page(name), tmp_path)
+
+
+@pytest.mark.extended
+def test_a_reader_of_the_cluster_tutorial_sees_what_it_shows(tmp_path: Path) -> None:
+    on_this_computer, _ = _page("cluster").split("## The same on Slurm")
+    try:
+        _follow(on_this_computer, tmp_path)
+    except BaseException:
+        _shell("ipclusterz stop", tmp_path)
+        raise
