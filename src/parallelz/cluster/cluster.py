@@ -128,7 +128,7 @@ class Cluster:
     A parameter that is None takes its value from the configuration files of the profile
     (docs/configuration.md), or else has the default given below.
 
-    Guide: docs/concepts.md#connecting
+    Guide: docs/views.md#connecting
 
     Parameters
     ----------
@@ -234,8 +234,8 @@ class Cluster:
         default cluster, or gets the id ``2``, ``3``, ... if that one is running.
     host
         Start the whole cluster on this host, ``[user@]host[:port]``, through one SSH login
-        (docs/laptop.md). All paths, the profile and its configuration are then those of that
-        host. The cluster outlives a broken connection and a killed program, until
+        (docs/batch.md#from-your-laptop). All paths, the profile and its configuration are then
+        those of that host. The cluster outlives a broken connection and a killed program, until
         `abandon_timeout`. Unless you set `engine_timeout`, the start waits for as long as the
         engines' jobs are queued.
     python, setup
@@ -245,7 +245,7 @@ class Cluster:
         or else ``python3``.
     launcher_options
         These options go to the launcher of the engines. Its guide lists them; see docs/batch.md
-        or docs/ssh.md. The launcher ``local`` has none.
+        or docs/hosts.md#ssh. The launcher ``local`` has none.
     controller_launcher_options
         These options go to the launcher of the controller, such as ``{"host": "login1"}`` for
         ``ssh``.
@@ -585,7 +585,7 @@ class Cluster:
         >>> rc.close()
         >>> rc.cluster.stop_cluster_sync()  # otherwise it runs until Python exits
 
-        Guide: docs/concepts.md#connecting
+        Guide: docs/views.md#connecting
 
         Parameters
         ----------

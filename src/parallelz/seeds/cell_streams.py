@@ -1,7 +1,7 @@
 """Derives the random stream of a sweep's cell from its names and values.
 
 Users publish numbers that depend on this, so its results must never change. The formula is in
-docs/reference/sweeps.md.
+docs/sweeps.md#the-seed-of-a-cell.
 """
 
 from __future__ import annotations

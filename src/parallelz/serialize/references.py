@@ -17,7 +17,7 @@ class Reference:
     A reference can be the function, an argument, or an item of a list, tuple or dict that is an
     argument.
 
-    Guide: docs/namespaces.md#variables
+    Guide: docs/views.md#variables
 
     Parameters
     ----------

@@ -210,7 +210,7 @@ def test_a_cluster_stops_when_it_has_neither_clients_nor_tasks(centre: Centre) -
         ({"python": "~/none"}, "cannot run ~/none on there.*uv venv --python 3"),
         ({"setup": "module load slover"}, "no module slover.*this line: module load slover"),
         ({"python": "~/bare"}, "cannot import parallelz.*your copy of parallelz"),
-        ({"setup": "export PYTHONPATH=~/old"}, r"has parallelz 0\.2\.0, but.*docs/laptop.md"),
+        ({"setup": "export PYTHONPATH=~/old"}, r"has parallelz 0\.2\.0, but.*docs/batch.md"),
         ({"engines": "slurm", "setup": "PATH=/nowhere"}, "on there: .*sbatch.*setup"),
         ({"controller": "ssh"}, "not both"),
         ({"host": None}, "python has no effect"),

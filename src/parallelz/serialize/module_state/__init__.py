@@ -1,7 +1,7 @@
 """Brings what a program has changed in its own modules to engines that are not its forks.
 
 An example is ``config.N = 5``. ARCHITECTURE.md follows that setting to an engine, and
-docs/reference/shipping.md says how to find out why a setting has not arrived.
+docs/code_and_modules.md says how to find out why a setting has not arrived.
 
 `system.imports` finds the changes, and `client.wire.outgoing.module_changes` calls the modules
 here. `reached` finds the code that a map may run, and `assignments` tells which variables that

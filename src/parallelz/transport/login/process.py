@@ -166,7 +166,7 @@ class LoginProcess:
             if not self._may_prompt:
                 text += (
                     " without a question, because ssh has no terminal here. If it needs a"
-                    " password or a second factor, see docs/laptop.md"
+                    " password or a second factor, see docs/batch.md#from-your-laptop"
                 )
             return LoginRefused(text)
         if code == SSH_FAILED or code < 0:
