@@ -2,9 +2,9 @@
 
 What one controller decided another need not have known, so the exact rules of `rules` do not
 hold from one to the next. What clients, engines and the database see does
-(docs/security.md#guarantees): each task has exactly one correct answer that agrees with its record, tasks without retries
-start at most once, direct tasks keep their order, surviving engines keep their ids, and no task
-is left waiting.
+(docs/security.md#guarantees): each task has exactly one correct answer that agrees with its
+record, tasks without retries start at most once, direct tasks keep their order, surviving
+engines keep their ids, and no task is left waiting.
 """
 
 from __future__ import annotations
