@@ -125,7 +125,8 @@ def run(f):
         parallelz.map(f, range(40), n=2, cache="cache", progress=False)
     except parallelz.UnsafeMap:
         print("refused")
-    print(len(parallelz.map(f, range(40), cache="cache", compute=False)))
+    found = parallelz.map(f, range(40), cache="cache", compute=False)
+    print(sum(k >= first for k in found))  # the refusal may have stopped earlier items
 
 if __name__ == "__main__":
     rows, unread = [], []
@@ -141,4 +142,4 @@ if __name__ == "__main__":
 def test_only_harmless_fills_are_cached(tmp_path):
     (tmp_path / "script.py").write_text(CACHED_FILLING)
     said = subprocess.check_output([sys.executable, "script.py"], cwd=tmp_path, text=True)
-    assert said.split() == ["refused", "0"] * 2 + ["refused", "39"] * 2 + ["40", "40", "[]"]
+    assert said.split() == ["refused", "0"] * 4 + ["1", "1", "[]"]

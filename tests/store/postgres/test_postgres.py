@@ -412,6 +412,7 @@ def test_no_setting_outlives_its_transaction(store: PostgresStore, url: str) -> 
     """A pooler would pass it on to another program."""
     store.history()
     changed = "SELECT name FROM pg_settings WHERE source = 'session'"
+    changed += " AND name <> 'transaction_isolation'"  # each transaction begins with its own
     assert store._connection.execute(changed).fetchall() == [("client_encoding",)]
 
 
