@@ -175,5 +175,5 @@ def test_a_task_saves_when_its_map_stops(tmp_path, kind, ending):
 def test_tasks_save_and_no_further_one_starts_when_a_block_stops(tmp_path, kind):
     (tmp_path / "script.py").write_text(STOPPED)
     subprocess.run([sys.executable, "script.py", kind, "loop"], cwd=tmp_path, check=True)
-    # The worker of item 0 may have started one more item before the interrupt.
-    assert count_of(tmp_path, "ready") == count_of(tmp_path, "saved") in (1, 2)
+    # The worker of item 0 may have started one more item, and not yet have said "ready".
+    assert count_of(tmp_path, "ready") <= count_of(tmp_path, "saved") in (1, 2)
