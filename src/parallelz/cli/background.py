@@ -86,8 +86,7 @@ def _run_again(argv: Sequence[str]) -> int:
     """Start this command again as a background program, on systems where a fork is not safe.
 
     The original process copies the new one's output to the terminal until that is ready, and
-    then exits. The new process reaches this function too, and gets the descriptor of a pipe, to
-    which it must write `READY` once the cluster has started.
+    then exits. The new process reaches this function too, and returns as from `_fork`.
     """
     if number := os.environ.pop(_READY_VARIABLE, ""):
         for stream in (sys.stdout, sys.stderr):
@@ -121,11 +120,7 @@ def _copy(pipe: BinaryIO, stream: TextIO) -> None:
 
 
 def _wait_for(pid: int, reader: int) -> int:
-    """Wait until the background process `pid` is ready or has ended; return our exit status.
-
-    It reports that it is ready through the pipe `reader`, and then the status is 0. Otherwise
-    the status is that of the process. Ctrl-C terminates the process.
-    """
+    """Wait until the background process `pid` is ready or has ended; return our exit status."""
     try:
         while not children.wait_for_pipe(reader, _WAIT_S):
             pass

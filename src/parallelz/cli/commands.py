@@ -39,11 +39,7 @@ HOST_CHECK_PERIOD_S = 2.0
 
 
 def start(args: argparse.Namespace) -> int:
-    """Run ``ipclusterz start``: start a controller and engines, and say how to use them.
-
-    The command stays in the foreground until the cluster ends, and Ctrl-C stops the cluster.
-    With ``--daemonize``, it moves to the background once the engines have joined.
-    """
+    """Run ``ipclusterz start``: start a controller and engines, and say how to use them."""
     streams.outlive_readers()
     common.end_on_signals()
     leave = background.enter(args.argv) if args.daemonize and not args.host else None
@@ -88,10 +84,7 @@ def start(args: argparse.Namespace) -> int:
 
 
 def _detach(cluster: Cluster, leave: Callable[[Path], None]) -> None:
-    """Detach this process from the terminal, and register it as the cluster's watcher.
-
-    `leave` redirects all further output to a log file, and lets the user's command return.
-    """
+    """Detach this process from the terminal, and register it as the cluster's watcher."""
     log = settings.log_file(cluster.profile_dir, cluster.cluster_id, "watcher")
     cluster.mark_watcher(log)
     leave(log)
@@ -114,9 +107,7 @@ def _print_started(cluster: Cluster, engine_count: int, args: argparse.Namespace
 def _wait_for_controller(cluster: Cluster) -> int:
     """Keep ``ipclusterz start`` running until the controller has ended for good.
 
-    A controller that is restarted does not end the wait. Meanwhile, print a message for each
-    set of engines that fails. Return the exit status, which is a failure if the controller has
-    failed.
+    A controller that is restarted does not end the wait.
     """
     controller = cluster.controller
     assert controller is not None
@@ -139,7 +130,7 @@ def _poll_host_while(is_running: Callable[[], object]) -> None:
     """Wait until `is_running`, which asks another host about a cluster, returns false.
 
     If the host cannot be reached, print the error and keep trying, so that a network outage
-    does not stop them. But a refused login is raised.
+    does not stop the cluster or its engines. But a refused login is raised.
     """
     from parallelz.transport.login.process import LoginRefused
 
@@ -160,11 +151,7 @@ def _print_ended(engines: EngineSet) -> None:
 
 
 def engines(args: argparse.Namespace) -> int:
-    """Run ``ipclusterz engines``: add engines to a running cluster, and wait until they join.
-
-    With ``--daemonize``, the command then returns and leaves them running. Otherwise it stays
-    in the foreground, and Ctrl-C stops only these engines.
-    """
+    """Run ``ipclusterz engines``: add engines to a cluster, and wait until they join."""
     streams.outlive_readers()
     common.end_on_signals()
     logging.basicConfig(format="ipclusterz: %(message)s")
@@ -202,9 +189,7 @@ def engines(args: argparse.Namespace) -> int:
 def stop(args: argparse.Namespace) -> int:
     """Run ``ipclusterz stop``: stop one cluster, or with ``--all`` those of a profile.
 
-    This works whichever program has started them, but ``--all`` leaves out some clusters on
-    other hosts. An error in one cluster does not keep the others from being stopped. Return the
-    exit status, which is 11 if no such cluster was running.
+    This works whichever program has started them.
     """
     streams.outlive_readers()
     directory = common.chosen_profile_dir(args)
@@ -257,9 +242,7 @@ def _reachable_facts(path: Path) -> ClusterFacts:
 def status(args: argparse.Namespace) -> int:
     """Run ``ipclusterz status``: print whether each process of a cluster is running.
 
-    Also ask the controller which engines answer, and whether tasks are being recorded. The
-    returned exit status is a failure if a listed process is not running, an engine is out of
-    reach or the recording is stuck, so scripts can use it as a health check.
+    Scripts can use the exit status as a health check.
     """
     path = settings.cluster_file(common.chosen_profile_dir(args), args.cluster_id)
     try:
@@ -330,8 +313,7 @@ def _processes(facts: ClusterFacts) -> dict[str, LaunchedFacts | None]:
 def history_line(recorder: Mapping[str, object], facts: ClusterFacts) -> str:
     """Return the line of ``ipclusterz status`` that says where and whether tasks are recorded.
 
-    `recorder` is the controller's report on the process that writes the history, and `facts` is
-    the content of the cluster file.
+    `recorder` is the controller's report on the process that writes the history.
     """
     where = facts.store
     if where == "sqlite":
@@ -351,10 +333,7 @@ def history_line(recorder: Mapping[str, object], facts: ClusterFacts) -> str:
 
 
 def list_clusters(args: argparse.Namespace) -> int:
-    """Run ``ipclusterz list``: print the clusters of all profiles, or of the chosen one.
-
-    Return the exit status, which is a failure if a cluster file cannot be read.
-    """
+    """Run ``ipclusterz list``: print the clusters of all profiles, or of the chosen one."""
     found: list[ClusterFacts] = []
     errors: list[ClusterError] = []
     for directory in _profile_dirs(args):
@@ -410,11 +389,7 @@ def _print_errors(errors: Iterable[Exception]) -> int:
 
 
 def create(args: argparse.Namespace) -> int:
-    """Run ``ipclusterz create``: make a profile, the directory for a cluster's files.
-
-    It gets configuration files that explain each option, for the user to edit. Existing files
-    are kept.
-    """
+    """Run ``ipclusterz create``: make a profile, the directory for a cluster's files."""
     streams.outlive_readers()
     chosen = common.chosen_profile_dir(args)
     existed = chosen.exists()
@@ -425,11 +400,7 @@ def create(args: argparse.Namespace) -> int:
 
 
 def logs(args: argparse.Namespace) -> int:
-    """Run ``ipclusterz logs``: print the last lines of each log of a cluster's processes.
-
-    With ``--follow``, keep printing new lines until Ctrl-C, as ``tail -f`` does. Return the
-    exit status, which is a failure if there is no log to print or wait for.
-    """
+    """Run ``ipclusterz logs``: print the last lines of each log of a cluster's processes."""
     profile_dir = common.chosen_profile_dir(args)
     with ExitStack() as stack:
         files: dict[Path, BinaryIO] = {}
@@ -467,8 +438,7 @@ def _is_replaced(path: Path, file: BinaryIO) -> bool:
 def _show_more(path: Path, file: BinaryIO, last: Path | None) -> Path | None:
     """Print the new lines of the log `file`; return the path of the log that was printed last.
 
-    `last` is the result of the previous call. If it differs from `path`, a heading first says
-    which log the lines come from.
+    `last` is the result of the previous call.
     """
     more = file.read()
     if not more:

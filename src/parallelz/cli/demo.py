@@ -59,10 +59,7 @@ Row = dict[str, Any]
 
 
 class DemoError(ParallelzError):
-    """Raised if ``ipclusterz demo`` gets a wrong result, or lacks a package that it needs.
-
-    The command prints the message without a traceback, and exits with a failure.
-    """
+    """Raised if ``ipclusterz demo`` gets a wrong result, or lacks a package that it needs."""
 
 
 def demo(args: argparse.Namespace) -> int:
@@ -129,8 +126,7 @@ def _run_steps(n: int, file_count: int | None, own_dir: Path, output_dir: Path) 
 def map_files(n: int, root: Path, files: Sequence[str]) -> list[FileCounts]:
     """Run the demo's first step: parse `files` on `n` workers, and again in a plain loop.
 
-    Print both times, and check that the results are equal. Return the numbers of lines,
-    definitions and names in each file. The paths are relative to `root`.
+    The paths are relative to `root`.
     """
     _title("1. Map: parse all files")
     _code("counts = parallelz.map(count_file, roots, files)")
@@ -151,12 +147,7 @@ def map_files(n: int, root: Path, files: Sequence[str]) -> list[FileCounts]:
 
 
 def resume_sweep(n: int, counts: Sequence[FileCounts], own_dir: Path) -> None:
-    """Run the demo's second step: a cached sweep survives a killed worker, and then grows.
-
-    One cell of a seeded sweep on `n` workers kills its worker. Each later run must compute only
-    what is missing, and give the same numbers as a single worker. The sweep draws samples from
-    the files' lengths in `counts`. Its cache is in the temporary directory `own_dir`.
-    """
+    """Run the demo's second step: a cached sweep survives a killed worker, and then grows."""
     _title("2. Sweep: how well do random samples of the files estimate their mean length?")
     _code('parallelz.sweep(sample_error, {"size": sizes, "rep": range(2)}, seed=1, cache=True)')
     traps = str(own_dir / "trap")
@@ -203,12 +194,7 @@ def _computed(rows: Sequence[Row], earlier: Sequence[Row]) -> list[Row]:
 def run_graph(
     rc: Client, counts: Sequence[FileCounts], root: Path, build_dir: Path, output_dir: Path
 ) -> None:
-    """Run the demo's third step: compile the standard library as a graph of dependent tasks.
-
-    Each module is compiled after those that it imports, which `counts` lists. The sources are
-    below `root`, the tasks exchange files in `build_dir`, and a picture of the graph goes to
-    `output_dir`.
-    """
+    """Run the demo's third step: compile the standard library as a graph of dependent tasks."""
     import networkx
 
     from parallelz.cli.demo_graph import check_sizes, graph_jobs, import_graph
@@ -259,10 +245,7 @@ def _keep_database(profile_dir: Path, output_dir: Path) -> None:
 
 
 def sql_command(path: Path, sql: str) -> str:
-    """Return a shell command that prints the result of `sql` on the SQLite file `path`.
-
-    It uses the program ``sqlite3`` if that is installed, and Python otherwise.
-    """
+    """Return a shell command that prints the result of `sql` on the SQLite file `path`."""
     if shutil.which("sqlite3"):
         return f'sqlite3 {quoted_for_user(str(path))} "{sql}"'
     return (

@@ -51,11 +51,7 @@ def import_graph(counts: Iterable[FileCounts]) -> networkx.DiGraph:
 def graph_jobs(
     graph: networkx.DiGraph, root: str, build_dir: str
 ) -> dict[str, partial[NodeSize]]:
-    """Return, for each node of the graph of imports, a function that compiles its modules.
-
-    The sources are below `root`. Each function leaves a file in `build_dir`, which those of the
-    importing nodes read.
-    """
+    """Return, for each node of the graph of imports, a function that compiles its modules."""
     numbers = {node: number for number, node in enumerate(graph)}
     return {
         node: partial(
@@ -71,11 +67,7 @@ def graph_jobs(
 
 
 def check_sizes(graph: networkx.DiGraph, sizes: Mapping[str, NodeSize]) -> None:
-    """Check that the demo's tasks have added up the sizes of compiled code correctly.
-
-    `sizes` has the result for each node of the graph of imports. Its total must be the node's
-    own size plus that of all nodes that it depends on. Otherwise, raise ValueError.
-    """
+    """Check that the demo's tasks have added up the sizes of compiled code correctly."""
     for node in graph:
         ancestors = networkx.ancestors(graph, node)
         expected = sizes[node].own + sum(sizes[each].own for each in ancestors)

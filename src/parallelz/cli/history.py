@@ -29,8 +29,7 @@ LISTED_COUNT_MAX = 20
 def timeline(args: argparse.Namespace) -> int:
     """Run ``ipclusterz timeline``: write to a file which tasks ran when, and where.
 
-    The file is a trace for Perfetto or Chrome, or a report if its name ends in ``.html``. The
-    tasks come from the recorded history, so the cluster need not be running.
+    The tasks come from the recorded history, so the cluster need not be running.
     """
     facts = running_cluster(args, accepts_history=True)
     database = settings.database_file(common.chosen_profile_dir(args), args.cluster_id)

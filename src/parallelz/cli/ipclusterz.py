@@ -276,11 +276,7 @@ def build_parser() -> common.Parser:
 
 
 def run(args: argparse.Namespace) -> int:
-    """Run the subcommand of ``ipclusterz`` that `args` names; return its exit status.
-
-    With ``--host``, most subcommands run on that host through SSH. Those in `ALWAYS_HERE`, such
-    as ``top``, run here and connect to the cluster there.
-    """
+    """Run the subcommand of ``ipclusterz`` that `args` names; return its exit status."""
     is_elsewhere = any(
         getattr(args, name, None) is not None for name in ("host", "python", "setup")
     )

@@ -32,8 +32,7 @@ class MetricsHandler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         """Answer a request for ``/metrics`` with the cluster's current metrics.
 
-        Any other path gets the status 404. If the cluster has ended, answer 503 and stop the
-        server, so that ``ipclusterz metrics`` exits.
+        If the cluster has ended, stop the server, so that ``ipclusterz metrics`` exits.
         """
         if self.path.partition("?")[0] != PATH:
             self.send_error(HTTPStatus.NOT_FOUND, explain=f"The metrics are at {PATH}")
@@ -81,11 +80,7 @@ class _Server(ThreadingHTTPServer):
 
 
 def metrics(args: argparse.Namespace) -> int:
-    """Run ``ipclusterz metrics``: serve a cluster's metrics over HTTP for Prometheus.
-
-    The server listens on ``--ip`` and ``--port`` until Ctrl-C, or until a request finds that
-    the cluster has ended.
-    """
+    """Run ``ipclusterz metrics``: serve a cluster's metrics over HTTP for Prometheus."""
     with watching_client(args) as client:
         try:
             server = _Server((args.ip, args.port), client)

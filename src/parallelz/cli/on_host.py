@@ -20,11 +20,7 @@ from parallelz.transport.login.visit import Visit
 
 
 def run(args: argparse.Namespace) -> int:
-    """Run an ``ipclusterz`` command on `args.host` through SSH; return its exit status.
-
-    The output is printed here as it arrives, and the file that ``timeline`` writes is copied
-    here.
-    """
+    """Run an ``ipclusterz`` command on `args.host` through SSH; return its exit status."""
     site = Site.of(**common.site_arguments(args))
     parser = argparse.ArgumentParser(add_help=False)
     common.add_host_options(parser)

@@ -66,8 +66,7 @@ class Sampler(sampling.Sampler):
     def refresh(self) -> None:
         """Ask the controller for a new snapshot, for the next screen of ``top``.
 
-        If it does not answer in time, `text` shows for how long it has been silent. Raise
-        ClusterEnded if the cluster has ended.
+        Raise ClusterEnded if the cluster has ended.
         """
         try:
             # Drop the warning about an absent controller, because the screen shows that.
@@ -81,8 +80,7 @@ class Sampler(sampling.Sampler):
     def text(self, height: int | None = None, width: int | None = None) -> list[str]:
         """Return the latest snapshot of the cluster as the lines of ``ipclusterz top``.
 
-        If the controller is silent, the first line says for how long. `height` and `width` are
-        the size of the screen; None means no limit.
+        `height` and `width` are the size of the screen; None means no limit.
         """
         lines = []
         if self.silent_s:
@@ -95,11 +93,7 @@ class Sampler(sampling.Sampler):
 
 
 def top(args: argparse.Namespace) -> int:
-    """Run ``ipclusterz top``: show a cluster's engines, queues and failures live.
-
-    The display is refreshed until the user quits or the cluster ends. With ``--once`` or
-    ``--output json``, print one snapshot instead.
-    """
+    """Run ``ipclusterz top``: show a cluster's engines, queues and failures live."""
     with watching_client(args) as client:
         path = settings.cluster_file(common.chosen_profile_dir(args), args.cluster_id)
         sampler = Sampler(client, None if args.host else path)
@@ -132,10 +126,7 @@ def _show_once(sampler: Sampler, args: argparse.Namespace) -> None:
 
 
 def _printed(sampler: Sampler) -> str:
-    """Return the latest snapshot of ``ipclusterz top`` as one string, for `print`.
-
-    The text has any number of lines, and fits the width of the terminal if there is one.
-    """
+    """Return the latest snapshot of ``ipclusterz top`` as one string, for `print`."""
     width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
     return "\n".join(sampler.text(width=width))
 

@@ -51,15 +51,7 @@ def lines_of(
 ) -> list[str]:
     """Return the screen of ``ipclusterz top`` as lines: engines, progress, queues, failures.
 
-    `now` is the latest sample of the cluster's state. Rates, such as tasks per second, come
-    from its difference to `before`.
-
-    Parameters
-    ----------
-    before
-        An earlier sample, or None.
-    height, width
-        The size of the screen. None: no limit.
+    `height` and `width` are the size of the screen; None means no limit.
     """
     overview, rates = now.overview, rates_of(before, now)
     part = None if height is None else min(max(height // 8, 2), PART_LINES_MAX)
@@ -172,8 +164,8 @@ def _queue_line(queue: Queue) -> str:
 def _failure_lines(overview: Overview) -> list[str]:
     """Return the lines of ``ipclusterz top`` about recently failed tasks, the latest first.
 
-    Failures with the same cause share one line, which ends like "and 12 more". This way, one
-    repeated error does not push the others off the screen.
+    Failures with the same cause share one line, so that a repeated error does not push the
+    others off the screen.
     """
 
     def cause(failed: FailedTask) -> Cause:
@@ -197,9 +189,7 @@ def _part(
 ) -> list[str]:
     """Return one section of the screen: an empty line, `title`, and the wrapped `entries`.
 
-    Each entry takes at most two lines of `width` characters. Once there are `count_max` lines,
-    the rest is left out, and the title says how many entries are shown. Without entries, the
-    section is empty.
+    Once there are `count_max` lines, further entries are left out.
     """
     lines: list[str] = []
     for place, entry in enumerate(entries):

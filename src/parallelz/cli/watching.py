@@ -23,16 +23,8 @@ def running_cluster(
 ) -> cluster_file.ClusterFacts | None:
     """Check that the cluster which the command line selects runs; return its cluster file.
 
-    A command that only watches a cluster checks this first, so that it fails at once instead of
-    waiting for a controller.
-
-    With `accepts_history`, return None if the cluster has ended but its database of tasks
-    exists, so that the command can show past runs.
-
-    Raises
-    ------
-    NothingThere
-        If it is not running, unless it has a history and the caller accepts that.
+    This lets a command fail at once instead of waiting for a controller. With
+    `accepts_history`, return None if the cluster has ended but its database of tasks exists.
     """
     which = common.chosen_profile_dir(args), args.cluster_id
     facts = cluster_file.read_if_running(settings.cluster_file(*which))
@@ -44,9 +36,7 @@ def running_cluster(
 def client_of(args: argparse.Namespace) -> Client:
     """Connect to the cluster that the command line selects, and return the client.
 
-    Commands such as ``status`` use it to query the controller. They should fail quickly, so
-    they wait only 5 s for a local cluster. With ``--host``, connect through SSH, and raise
-    NothingThere if no cluster runs there.
+    The wait for a local cluster is short, because commands should fail quickly.
     """
     if args.host is not None:
         try:
@@ -74,8 +64,7 @@ def watching_client(args: argparse.Namespace) -> Client:
 def dashboard(args: argparse.Namespace) -> int:
     """Run ``ipclusterz dashboard``: serve web pages about a cluster's engines and tasks.
 
-    Print their address, open a browser if there is one, and serve until Ctrl-C. If no cluster
-    is running, the pages show its past runs.
+    If no cluster is running, the pages show its past runs.
     """
     if args.host is None:
         return _serve_dashboard(args, None)
