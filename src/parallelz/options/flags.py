@@ -17,8 +17,7 @@ T = TypeVar("T")
 class Parser(Protocol):
     """The type of anything to which `add_flags` can add command-line flags.
 
-    That is an `argparse.ArgumentParser`, or a group of its arguments. A protocol is needed
-    because argparse has no public base class for both.
+    argparse has no public base class for both a parser and a group of its arguments.
     """
 
     @property
@@ -36,14 +35,8 @@ def add_flags(
 ) -> None:
     """Add a command-line flag to `parser` for each option that the class `struct` declares.
 
-    The help text and the check of the value come from that declaration, and options without
-    flags are skipped. A flag that the user omits is parsed as None, so it does not override a
-    configured value.
-
-    Parameters
-    ----------
-    names
-        The names of the options to add; None: all.
+    A flag that the user omits is parsed as None, so it does not override a configured value.
+    `names` selects the options; None means all.
     """
     for name, field in options_of(struct).items():
         if field.flags and (names is None or name in names):
@@ -63,10 +56,7 @@ def _add_flag(parser: Parser, field: OptionField) -> None:
 
 
 def refusing(parse: Callable[[str], T]) -> Callable[[str], T]:
-    """Wrap the converter of a flag's value, so that argparse reports its errors to the user.
-
-    A ClusterError from `parse` becomes an `argparse.ArgumentTypeError`.
-    """
+    """Wrap the converter of a flag's value, so that argparse reports its errors to the user."""
 
     def parsed(text: str) -> T:
         try:

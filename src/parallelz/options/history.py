@@ -108,11 +108,7 @@ NO_LIMITS = HistoryOptions(max_bytes=None)
 
 
 def is_postgresql(store: str) -> bool:
-    """Return whether the option `store` puts the task history into a PostgreSQL database.
-
-    It does if it is "postgresql", or a URL that starts with ``postgresql://`` or
-    ``postgres://``.
-    """
+    """Return whether the option `store` puts the task history into a PostgreSQL database."""
     return store == POSTGRESQL or store.startswith(_SCHEMES)
 
 
@@ -120,17 +116,6 @@ def to_store(text: str) -> str:
     """Check the user's choice of where to store the task history, and return it unchanged.
 
     It does not connect to a database.
-
-    Parameters
-    ----------
-    text
-        One of `STORES`, such as "sqlite", or the URL of a PostgreSQL database.
-
-    Raises
-    ------
-    ClusterError
-        If there is no such store, a package that it needs is not installed, or the URL is
-        invalid or contains a password, which other users could read on a command line.
     """
     if text in STORES and text != POSTGRESQL:
         return text
@@ -159,8 +144,7 @@ def to_store(text: str) -> str:
 def conninfo_of(store: str) -> str:
     """Return the connection string for the PostgreSQL database that the option `store` names.
 
-    A URL is returned as it is. For "postgresql", it comes from ``PARALLELZ_DATABASE_URL``. If
-    that is unset, it is "", and libpq uses its own settings, such as ``PGHOST``.
+    If it is "", libpq uses its own settings, such as ``PGHOST``.
     """
     return os.environ.get(DATABASE_VARIABLE, "") if store == POSTGRESQL else store
 

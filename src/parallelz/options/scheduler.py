@@ -30,23 +30,14 @@ def to_built_in_scheme(name: str) -> str:
 def to_scheme(name: str) -> str:
     """Check the option ``scheme``, the rule for choosing a task's engine; return it unchanged.
 
-    It is a built-in name such as "leastload", or a user's own class, named ``module:Class``.
-    That form is accepted unchecked, because only the controller can import the class.
-
-    Raises
-    ------
-    UnknownScheme
-        If no built-in scheme has this name.
+    A user's own class, named ``module:Class``, is accepted unchecked, because only the
+    controller can import it.
     """
     return name if isinstance(name, str) and ":" in name else to_built_in_scheme(name)
 
 
 class SchedulerOptions(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Options for how the controller distributes load-balanced tasks among the engines.
-
-    `scheme` is the rule that chooses a task's engine, by default the least loaded one. `hwm`
-    limits how many tasks an engine may hold at a time.
-    """
+    """Options for how the controller distributes load-balanced tasks among the engines."""
 
     scheme: Annotated[
         str,

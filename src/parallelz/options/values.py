@@ -37,11 +37,7 @@ _WORKER_COUNTS = ("n_workers", "max_workers", "num_workers", "processes", "n_job
 
 
 def nearest(name: str, known: Collection[str]) -> str:
-    """Return the end of an error message about a misspelt `name`, such as "did you mean ssh?".
-
-    It suggests the most similar of the valid names `known`, ignoring case. If none is close, it
-    lists them all.
-    """
+    """Return the end of a message about a misspelt `name`, such as "did you mean ssh?"."""
     import difflib  # imported here, because only mistakes need it
 
     by_lower = {each.lower(): each for each in known}
@@ -63,8 +59,7 @@ def suggesting(
 ) -> Callable[P, T]:
     """Wrap `function`, so that an unknown keyword raises a TypeError with a hint.
 
-    ``advise(keyword)`` may return a better hint, or "". For other libraries' names for the
-    number of engines, such as ``n_jobs``, the hint is to use `n`.
+    ``advise(keyword)`` may return a better hint, or "".
     """
     code = cast("FunctionType", function).__code__
     known = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
@@ -105,11 +100,6 @@ def signal_name(value: str | SupportsIndex) -> str:
     """Return the name, such as "SIGUSR1", of a signal that is given by name or number.
 
     A signal without a name gives its number as a string.
-
-    Raises
-    ------
-    ValueError
-        If there is no such signal.
     """
     if isinstance(value, str) and (value in NUMBERS or value in POSIX_NAMES):
         return value
@@ -135,10 +125,7 @@ def _is_signal(number: int) -> bool:
 
 
 def named(name: str, convert: Callable[[Any], T], given: object) -> T:
-    """Return ``convert(given)``, and put the argument's `name` in front of a ClusterError.
-
-    The user then sees which argument is wrong, as in "n: must be a whole number".
-    """
+    """Return ``convert(given)``, and put the argument's `name` in front of a ClusterError."""
     try:
         return convert(given)
     except ClusterError as error:
@@ -146,31 +133,17 @@ def named(name: str, convert: Callable[[Any], T], given: object) -> T:
 
 
 def to_count(value: Countable) -> int:
-    """Return the user's value for an option as an int of 1 or more.
-
-    A string from a command line or a numpy integer is accepted, but a bool or a float is not.
-
-    Raises
-    ------
-    ClusterError
-        If the value is invalid.
-    """
+    """Return the user's value for an option as an int of 1 or more, or raise ClusterError."""
     return _whole(value, 1, "a whole number, 1 or more")
 
 
 def to_count_or_0(value: Countable) -> int:
-    """Return the user's value for an option as an int of 0 or more, or raise ClusterError.
-
-    A string from a command line or a numpy integer is accepted, but a bool or a float is not.
-    """
+    """Return the user's value for an option as an int of 0 or more, or raise ClusterError."""
     return _whole(value, 0, "a whole number, 0 or more")
 
 
 def to_port(value: Countable) -> int:
-    """Return the user's value for a TCP port to listen on as an int, or raise ClusterError.
-
-    It must be from 1 to 65535, or 0 for any free port.
-    """
+    """Return the user's value for a TCP port to listen on as an int, or raise ClusterError."""
     return _whole(value, 0, "a port: 1 to 65535, or 0 for one that is free", most=65535)
 
 
@@ -183,11 +156,7 @@ def to_seconds(value: Measurable) -> float:
 
 
 def to_grace(value: Measurable) -> float:
-    """Return the user's value as seconds, finite and 0 or more, or raise ClusterError.
-
-    It converts waiting times for which 0 means not to wait, such as how long a task at a
-    breakpoint waits for a debugger. `to_seconds` would refuse 0.
-    """
+    """Return the user's value as seconds, finite and 0 or more, or raise ClusterError."""
     number = _number(value)
     if not 0 <= number < math.inf:
         raise ClusterError(f"must be a number from 0 on, not {value!r}")
@@ -205,7 +174,7 @@ def to_period(value: Measurable) -> float:
 def to_gpu_share(value: Measurable) -> float:
     """Return the user's value as a number of GPUs, or raise ClusterError.
 
-    It must be a whole number, or a fraction from 0.01 to 1 for engines that share one GPU.
+    A fraction is for engines that share one GPU.
     """
     number = _number(value)
     if not (0.01 <= number < 1 or (number >= 0 and number.is_integer())):
@@ -218,8 +187,7 @@ def to_gpu_share(value: Measurable) -> float:
 def to_flag(value: object) -> bool:
     """Return the user's value for an on/off option as a bool, or raise ClusterError.
 
-    It accepts bools of Python or numpy, 1 and 0, and the words true, false, yes, no, on and off
-    in any case. A plain ``bool("no")`` would be True.
+    A plain ``bool("no")`` would be True.
     """
     flag = _FLAGS.get(str(value).strip().lower())
     if flag is None:
@@ -230,8 +198,8 @@ def to_flag(value: object) -> bool:
 def to_text(value: object) -> str:
     """Return the user's value for a text option as a plain `str`, or raise ClusterError.
 
-    It must be a string already. Null characters are refused, because the value may become part
-    of a command line or a file name, which cannot contain them.
+    Null characters are refused, because the value may become part of a command line or a file
+    name, which cannot contain them.
     """
     if not isinstance(value, str) or "\0" in value:
         raise ClusterError(f"must be a string without null characters, not {value!r}")
@@ -250,10 +218,7 @@ def to_path(value: str | os.PathLike[str]) -> str:
 
 
 def to_mapping(value: object) -> Mapping[str, Any]:
-    """Return `value` if it is a mapping with string keys, or else raise ClusterError.
-
-    The values are not checked.
-    """
+    """Return `value` if it is a mapping with string keys, or else raise ClusterError."""
     if not isinstance(value, Mapping) or not all(isinstance(name, str) for name in value):
         raise ClusterError(f"must be a dict of names and values, not {value!r}")
     return value
@@ -293,11 +258,7 @@ def to_process_size(size: int | str) -> int:
 
 
 def to_allowance(size: int | str) -> int:
-    """Return the bytes in a size such as ``"500MB"``, or raise ClusterError; 0 is allowed.
-
-    It converts options that grant memory to a feature, such as ``debug_memory``, where 0 grants
-    none. `to_size` would refuse 0.
-    """
+    """Return the bytes in a size such as ``"500MB"``, or raise ClusterError; 0 is allowed."""
     return 0 if str(size).strip() == "0" else to_size(size)
 
 
@@ -335,11 +296,7 @@ LABELS_COUNT_MAX = 256
 
 
 def check_labels(names: Collection[object]) -> None:
-    """Raise ClusterError if there are too many labels or resources, or too long a name.
-
-    `names` are the user's labels, such as "gpu", or names of resources, by which tasks choose
-    their engines.
-    """
+    """Raise ClusterError if there are too many labels or resources, or too long a name."""
     if len(names) > LABELS_COUNT_MAX:
         raise ClusterError(
             f"{len(names):,} names are too many; the limit is {LABELS_COUNT_MAX}"
