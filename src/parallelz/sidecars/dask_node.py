@@ -26,8 +26,6 @@ def with_addresses(options: dict[str, Any], kind: str, ip: str) -> dict[str, Any
 async def serve(given: Given, answer: Callable[[str], None]) -> None:
     """Run a dask scheduler or worker until it exits, or until standard input closes.
 
-    Call `answer` with its address when it is ready.
-
     By default, a worker gets one engine's share of the host's cores and memory.
     """
     os.environ.update(thread_variables(1, {}))  # dask's own threads use all cores

@@ -41,10 +41,7 @@ OWNER, FOLLOWER = b"o", b"f"
 
 
 def greet(head: tuple[str, int], secret: bytes, role: bytes) -> socket.socket:
-    """Connect to the first nanny, the head, and identify this process; return the socket.
-
-    `role` says whether this is the client or another nanny.
-    """
+    """Connect to the head, and identify this process as the client or as another nanny."""
     link = socket.create_connection(head, LINK_TIMEOUT_S)
     link.sendall(secret + role)
     _keep_alive(link)
@@ -114,11 +111,7 @@ class Nanny:
             self.ip = link.getsockname()[0]
 
     def watch(self, sidecar: subprocess.Popen[bytes]) -> None:
-        """Watch a process of dask or Ray (`sidecar`); return when it must end or has ended.
-
-        Meanwhile, pass its address or startup error on to the process that has started this
-        one, and accept connections of the client and of other nannies.
-        """
+        """Watch a process of dask or Ray (`sidecar`); return when it must end or has ended."""
         assert sidecar.stdout is not None
         self._selector.register(sidecar.stdout, selectors.EVENT_READ)
         while sidecar.poll() is None and time.monotonic() < self._owner_due_s:
@@ -164,8 +157,7 @@ class Nanny:
     def end_followers(self) -> None:
         """Tell the other nannies to end their nodes of dask or Ray, and wait for that.
 
-        The first one calls this before it ends its own node, so that no worker outlives its
-        scheduler. The wait is limited to a few seconds.
+        Call this before the head ends its own node, so that no worker outlives its scheduler.
         """
         give_up_s = time.monotonic() + 2 * END_GRACE_S
         for link in self._followers:
@@ -177,11 +169,7 @@ class Nanny:
 
 @contextlib.contextmanager
 def running(order: Order, ip: str) -> Iterator[subprocess.Popen[bytes]]:
-    """Run a node of dask or Ray during a ``with`` block, and yield its process.
-
-    `order` names its module and options, and `ip` is this host's address for it. Afterwards,
-    ask it to exit, kill all processes that are left, and remove its temporary directories.
-    """
+    """Run a node of dask or Ray during a ``with`` block, and yield its process."""
     directory = socket_directory = tempfile.mkdtemp(prefix="parallelz-")
     if len(os.fsencode(directory)) > SOCKET_DIRECTORY_BYTES_MAX:  # as on every Mac
         socket_directory = tempfile.mkdtemp(prefix="parallelz-", dir="/tmp")
