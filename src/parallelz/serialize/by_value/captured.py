@@ -83,8 +83,6 @@ def data_carried_by(function: object) -> list[object]:
     """Return the mutable data in a callable's closure, defaults, bound arguments or self.
 
     Only the outermost objects are listed, such as a list but not its items.
-
-    An example is the list in ``partial(f, [1, 2])``.
     """
     found: list[object] = []
     for _ in walk(function, lambda data: found.append(data) or (), is_carried=True):  # type: ignore[func-returns-value]

@@ -122,7 +122,7 @@ def _variable(form: Any, attribute: str, values: dict[str, object]) -> str:  # n
 def _declaration(parameter: Any, values: dict[str, object]) -> str:  # noqa: ANN401
     """Return the source of a type parameter, such as ``T: bound``.
 
-    Its bound, constraints and default appear as variables, whose values are added to `values`.
+    The values of its variables are added to `values`.
     """
     source = _STARS[type(parameter).__name__] + str(parameter.__name__)
     if values.get(bound := _variable(parameter, "__bound__", values), ...) is not None:
@@ -183,8 +183,6 @@ def completed(kind: Any, found: Any, optional: _Optional) -> object:  # noqa: AN
     """Add to cloudpickle's reduce value for a class (`found`) what cloudpickle omits.
 
     That concerns ``__slots__``, the bases of a `TypedDict`, and the members of an enumeration.
-    Without these, the receiver's copy would differ from the original. For example, objects of a
-    class with slots would get a ``__dict__``, which the sender cannot unpickle.
     """
     if isinstance(kind, enum.EnumMeta):
         return _with_members(kind, found, optional)

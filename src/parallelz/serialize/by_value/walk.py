@@ -83,10 +83,7 @@ def _carried_by(code: object) -> list[object]:
 
 
 def helpers_of(code: object) -> list[object]:
-    """Return the user's functions that a function names, as ``solve`` or ``lab.solve``.
-
-    Return [] unless `code` is itself one of the user's functions.
-    """
+    """Return the user's functions that a function names, as ``solve`` or ``lab.solve``."""
     if type(code) is not FunctionType or not is_own(code.__globals__.get("__name__")):
         return []
     named = _named_by(code)
@@ -94,10 +91,7 @@ def helpers_of(code: object) -> list[object]:
 
 
 def used_by(code: object) -> list[object]:
-    """Return the objects that a user's function or class refers to, shipped or not.
-
-    The globals of a library's function are left out.
-    """
+    """Return the objects that a user's function or class refers to, shipped or not."""
     if type(code) is FunctionType:
         is_of_user = is_own(code.__globals__.get("__name__"))
         return [*own_parts(code), *(_named_by(code) if is_of_user else ())]
@@ -149,8 +143,7 @@ def walk(
         Globals, the attributes of classes and the functions behind `functools.cache` are left
         out.
     inside
-        Returns the objects to visit next, given a function, class or module. By default, these
-        are the ones that are shipped with it.
+        Returns the objects to visit next, given a function, class or module.
     """
     waiting: list[Any] = [root]
     seen = {id(MISSING)}
@@ -173,10 +166,7 @@ def walk(
 
 
 def functions_in(root: object, inside: Callable[[Any], Iterable[object]]) -> list[FunctionType]:
-    """Return the functions that `root` leads to, also those behind decorator objects.
-
-    Given a function, class or module, `inside` returns the objects to visit next.
-    """
+    """Return the functions that `root` leads to, also those behind decorator objects."""
     return [each for each in walk(root, _wrapped, inside=inside) if type(each) is FunctionType]
 
 
