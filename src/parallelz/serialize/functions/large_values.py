@@ -27,9 +27,6 @@ ARGUMENT = "argument"
 class LargeValues:
     """Gives large pickled values the digests under which they are sent only once.
 
-    If a value still equals the copy that was sent earlier, that copy and its digest are reused,
-    because comparing is faster than hashing.
-
     Parameters
     ----------
     copy_of
@@ -64,9 +61,8 @@ class LargeValues:
     def of_unchanged_argument(self, value: object, pickled: Payload) -> Definition | None:
         """Return a large argument's pickle with its digest, or None if it has changed.
 
-        Under its digest, an argument is sent only once for many calls. But a program that
-        changes an array between calls will probably do so again, and then keeping a copy is
-        useless.
+        A program that changes an array between calls will probably do so again, and then
+        keeping a copy is useless.
         """
         key = (ARGUMENT, id(value))
         if (digest := self._sent.get(key)) is None or self._copy_of(digest) is None:

@@ -94,9 +94,8 @@ class _Loan:
     def lend(self, numbers: Sequence[int]) -> list[object] | None:
         """Return the function and the shared objects with these indices, as one list.
 
-        One task gets them from the engine's single copy of the data, which saves unpickling a
-        copy for it. Return None if an earlier task is found to have changed that data; each
-        further task then needs a copy of its own.
+        Return None if an earlier task is found to have changed the data; each further task then
+        needs a copy of its own.
         """
         lent = [self._members[number] for number in numbers]
         expected = [self._latest, (lent, _digest_of([self._originals[n] for n in numbers]))]

@@ -24,9 +24,6 @@ _READ_SQL = frozenset(["duckdb", "_duckdb", "pandasql"])
 class QuotedNames:
     """Finds the variables that strings such as ``"x < @limit"`` name in a function.
 
-    A library like pandas looks up ``limit`` only when the task runs. The bytecode does not show
-    that, so without this search the global would not be sent to the workers.
-
     `words` are the identifiers in the function's code, and `packages` those that it uses. They
     decide which kinds of strings count: queries, formulas, expressions or SQL.
     """
@@ -47,12 +44,7 @@ class QuotedNames:
             self._naming.append(_SELECTED)
 
     def candidates(self, texts: Iterable[str]) -> list[str]:
-        """Return those of a function's strings that are worth searching for globals.
-
-        If the function may use queries, formulas or SQL, as in ``"x < @limit"``, that is all of
-        them. Otherwise only those with ``__main__`` remain, so ordinary code costs almost
-        nothing.
-        """
+        """Return those of a function's strings that are worth searching for globals."""
         if self._evaluated or self._naming != [IN_SCRIPT]:
             return [*texts]
         return [text for text in texts if "__main__" in text]
