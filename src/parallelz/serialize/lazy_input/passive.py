@@ -97,11 +97,7 @@ def is_passive(source: Any) -> bool:  # noqa: ANN401 - any iterable
 
 @functools.lru_cache(maxsize=256)
 def _only_arranges(code: CodeType) -> bool:
-    """Return whether code is like ``((table, x) for x in xs)``: one loop, and no operation.
-
-    Such a generator expression cannot change the items that it has yielded earlier, so a map
-    need not watch them.
-    """
+    """Return whether code is like ``((table, x) for x in xs)``: one loop, and no operation."""
     names = [each.opname for each in dis.get_instructions(code)]
     return names.count("FOR_ITER") == 1 and all(name.startswith(_ARRANGING) for name in names)
 

@@ -71,10 +71,7 @@ def _has_state(kind: type) -> bool:
 
 
 class StateReader:
-    """Reads and compares the state of an object: its items, or what it would give to pickle.
-
-    It looks up the reducer of each class only once.
-    """
+    """Reads and compares the state of an object: its items, or what it would give to pickle."""
 
     def __init__(self) -> None:
         self._readers: dict[type, Callable[[Value], State]] = {}
@@ -123,9 +120,7 @@ class StateReader:
     def _are_equal(self, one: State, other: State, seen: dict[tuple[int, int], object]) -> bool:
         """Return whether two states of an object have equal contents, at any depth.
 
-        An object's ``__reduce__`` may create new lists or arrays each time, which must not look
-        like a change by the map's iterator. So parts that are not identical are compared by
-        their present contents. `seen` has the pairs that were already met, which ends cycles.
+        `seen` has the pairs that were already met, which ends cycles.
         """
         ones, others = parts_of(one), parts_of(other)
         if one is None or type(one) is not type(other) or len(ones) != len(others):
@@ -161,10 +156,7 @@ def parts_of(state: State) -> Value:
 
 
 def copied(state: State) -> State:
-    """Return a shallow copy of an object's contents, to notice and undo later changes.
-
-    One that cannot change is returned itself.
-    """
+    """Return a shallow copy of an object's contents, to notice and undo later changes."""
     kind = type(state)
     if state is None or kind is Reduction or kind is tuple:
         return state
@@ -180,11 +172,7 @@ def _are_equal_constants(one: Value, other: Value) -> bool:
 
 
 def _have_same_data(one: State, other: State) -> bool:
-    """Return whether two arrays, byte buffers or empty containers have equal contents.
-
-    Both are states of one type that refer to no further objects, so their data is all there is
-    to compare.
-    """
+    """Return whether two arrays, byte buffers or empty containers have equal contents."""
     if type(one) is memoryview:
         return bytes(one) == bytes(other)
     if not is_array(one):
@@ -278,9 +266,8 @@ _OF_CODE: dict[type, Reducer] = {
 def is_rebuilt_by_own_code(obj: object, state: State) -> bool:
     """Return whether rebuilding an object from its state runs code of its own class.
 
-    Such code, like ``__setstate__``, may change the objects that it is given. When a map
-    restores an earlier item, it must therefore give that code copies, and not the program's own
-    objects.
+    Such code, like ``__setstate__``, may change the objects that it is given, so it must get
+    copies.
     """
     if type(state) is not Reduction or type(obj) in _OF_CODE:
         return False
