@@ -103,14 +103,8 @@ class Membership:
 
     Parameters
     ----------
-    router, sessions, tasks, requests, recording
-        The parts of the controller that it works with.
     judge_peer
         Returns the state of a peer whose connection broke.
-    throttled_log
-        Logs invalid messages of peers.
-    limits
-        How long to wait for absent peers.
 
     Attributes
     ----------
@@ -170,9 +164,8 @@ class Membership:
     def greet_stranger(self, arrival: Arrival, now_s: float) -> None:
         """Handle a message that has arrived on a connection without a known peer.
 
-        A hello, the request to join, goes to `greet`. Any other valid message comes from a peer
-        that believes it is still admitted, as after a restart, so it is asked to say hello
-        again. Undecodable data is logged and dropped.
+        A valid message other than a hello comes from a peer that believes it is still admitted,
+        as after a restart, so it is asked to say hello again.
         """
         try:
             envelope = _decode_greeting(arrival.first)
@@ -199,13 +192,7 @@ class Membership:
             self.greet_stranger(arrival, now_s)
 
     def greet(self, hello: Hello, arrival: Arrival, now_s: float) -> None:
-        """Answer the `hello` with which a process asks to join the cluster or to reconnect.
-
-        A peer with a wrong token or version, for example, is refused and told why. After a
-        restart, it may have to wait. Otherwise it is welcomed, and gets the messages that it
-        has missed. An engine joins the scheduler once both its links are connected. `arrival`
-        identifies the connection.
-        """
+        """Answer the `hello` with which a process asks to join the cluster or to reconnect."""
         self._note_breaks()  # the system reuses file descriptors of broken connections
         line = self._router.line_of(arrival)
         objection = self._refusal_reason(hello, line)
@@ -255,11 +242,7 @@ class Membership:
             self.join(session, now_s)
 
     def _hold(self, hello: Hello, arrival: Arrival) -> None:
-        """Keep a peer's request to join (`hello`) until `open` is called, after a restart.
-
-        The controller cannot admit peers while it is still restoring the history. New engines
-        may have to wait longer, while the peers from before the restart return.
-        """
+        """Keep a peer's request to join (`hello`) until `open` is called, after a restart."""
         if len(self._held) < HELD_COUNT_MAX:
             self._held[arrival.routing_id] = arrival
         if hello.link == "bulk" and not hello.controller_id:  # tasks would come there
@@ -301,10 +284,7 @@ class Membership:
         return 2 * len(sessions) + near_count < left_count
 
     def _engines(self) -> list[EngineInfo]:
-        """Return the engines that are present or expected to return.
-
-        Engines that were told to exit, or have announced their exit, are left out.
-        """
+        """Return the engines that are present or expected to return."""
         return [
             session.engine
             for session in self._sessions.by_engine.values()
@@ -384,11 +364,7 @@ class Membership:
                 self.broken_lines[link.routing_id] = self._arrival_count
 
     def note_arrival(self, routing_id: bytes) -> None:
-        """Note that a message has arrived on the connection `routing_id`.
-
-        A broken connection may still have unread messages. These counts tell
-        `drop_broken_lines` when it has no more, and can be dropped without losing any.
-        """
+        """Note that a message has arrived on the connection `routing_id`."""
         self._arrival_count += 1
         if routing_id in self.broken_lines:
             self.broken_lines[routing_id] = self._arrival_count
@@ -397,8 +373,7 @@ class Membership:
         """Drop broken connections whose messages have all been read.
 
         Dropping one earlier would lose messages, such as the last submissions of a client that
-        has exited. The controller then checks whether the peer has died, and starts the grace
-        period in which it may reconnect.
+        has exited.
         """
         if not self.broken_lines:
             return
@@ -415,13 +390,7 @@ class Membership:
                 self._suspect(link.session, now_s)
 
     def _suspect(self, session: Session, now_s: float) -> None:
-        """Check the process of a peer whose connection broke, and set when to give it up.
-
-        An engine gets no tasks meanwhile. A dead one is only awaited until its supervisor
-        reports, and a stopped one for longer than usual. `check_timers` normally drops the peer
-        unless it has reconnected by then. No time is set if the peer seems to run and its other
-        link is still connected.
-        """
+        """Check the process of a peer whose connection broke, and set when to give it up."""
         verdict = self._judge(session.peer, self._host_id)
         logger.info("= a connection to %r broke: it is %s", session, verdict.value)
         session.is_stopped = verdict in (Verdict.STOPPED, Verdict.TRACED)
@@ -453,10 +422,7 @@ class Membership:
                 self.pauses.note_stopped_client(session, now_s)
 
     def _report_wait_s(self, dead: Session) -> float:
-        """Return how long to wait for a supervisor to report why a peer has died.
-
-        The wait is 0 if `dead` has no supervisor, and longest if that is connected.
-        """
+        """Return how long to wait for a supervisor to report why a peer has died."""
         if not dead.is_supervised:
             return 0.0
         supervisor = self._sessions.supervisor_of(dead)
@@ -466,8 +432,7 @@ class Membership:
     def _is_running_again(self, session: Session) -> bool:
         """Return whether a peer that was stopped, as by Ctrl-Z, is now in any other state.
 
-        It may run again, be held by a debugger, or have exited. When its grace period is over,
-        such a peer is judged again and gets a fresh period, instead of being dropped.
+        It may run again, be held by a debugger, or have exited.
         """
         return session.is_stopped and (
             self._judge(session.peer, self._host_id) is not Verdict.STOPPED
@@ -476,9 +441,7 @@ class Membership:
     def expect(self, session: Session, now_s: float) -> None:
         """Start waiting for a peer to return after a restart of the controller.
 
-        If the client or engine has not reconnected when its grace period is over, it is
-        dropped, so that tasks do not wait for it forever. The period is short for an engine
-        whose process is known to have exited.
+        It is dropped if it has not reconnected when its grace period is over.
         """
         cause = "it did not come back after the restart"
         if session.role == "client":
@@ -507,11 +470,7 @@ class Membership:
             self._router.send(routing_id, [pack(0, 0, [SayHello()])])
 
     def handle_goodbye(self, session: Session, goodbye: Goodbye, now_s: float) -> None:
-        """Remove a peer that has announced its exit; for an engine, handle that as a loss.
-
-        If the engine was told to end and its supervisor is connected, nothing happens yet,
-        because the supervisor will report the end of the process.
-        """
+        """Remove a peer that has announced its exit; for an engine, handle that as a loss."""
         was_told = session.is_dismissed and not session.is_leaving
         supervisor = self._sessions.supervisor_of(session) if was_told else None
         if supervisor is not None and supervisor.control.routing_id is not None:
@@ -532,8 +491,7 @@ class Membership:
     ) -> None:
         """Drop an engine that has died or is given up, and have its tasks retried or failed.
 
-        Requests of clients stop waiting for the engine. With `may_return`, it is admitted again
-        if it reconnects.
+        With `may_return`, it is admitted again if it reconnects.
         """
         logger.warning("! lost %r: %s", session, death.cause)
         self._suspects.pop(session.id, None)
@@ -576,12 +534,7 @@ class Membership:
         self._tasks.keep_arguments(client.id, tell)
 
     def _stop_waiting_for(self, supervisor: Session, now_s: float) -> None:
-        """Stop waiting for the reports of a lost supervisor about its dead engines.
-
-        The controller delays the loss of a dead engine until its supervisor says why it died.
-        That report cannot come any more, so these engines are dropped at the next check, and
-        their tasks are retried or fail.
-        """
+        """Stop waiting for the reports of a lost supervisor about its dead engines."""
         for session_id in supervisor.children:
             child = self._sessions.by_id.get(session_id)
             if child is not None:
@@ -593,11 +546,7 @@ class Membership:
     # -- time ------------------------------------------------------------------------------
 
     def next_deadline_s(self) -> float | None:
-        """Return when the controller's loop must next call `check_timers`; None if it need not.
-
-        That is at once if new engines have been recorded and may take tasks. Otherwise it is
-        the next check of the peers whose connection is broken.
-        """
+        """Return when `check_timers` must next be called; None if it need not."""
         if self._recorded:
             return 0.0  # now
         if not self._suspects:
@@ -646,7 +595,7 @@ class Membership:
 def _with_last_words(cause: str, peer: PeerInfo) -> str:
     """Add the rank and its last output to the `cause` of an MPI engine's loss.
 
-    No supervisor reports on such an engine. For other engines, `cause` is returned as it is.
+    No supervisor reports on such an engine.
     """
     if not peer.mpi_program:
         return cause

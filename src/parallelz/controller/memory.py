@@ -54,10 +54,7 @@ class MemoryReturn:
     def update(self, live_count: int, received_bytes: int, now_s: float) -> None:
         """Watch the controller's load, and return freed memory to the system after a burst.
 
-        A burst is over when `live_count`, the number of unfinished tasks, has fallen below an
-        eighth of a high peak. It also counts if the running total `received_bytes` has grown by
-        16 MiB. Memory is returned 1 s and 10 s later, so that an idle controller does not stay
-        large.
+        `live_count` is the number of unfinished tasks, and `received_bytes` is a running total.
         """
         if live_count > self._peak_count:
             self._peak_count = live_count

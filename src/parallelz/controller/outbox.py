@@ -39,9 +39,8 @@ class Outbox:
     def flush(self, now_s: float) -> None:
         """Send the messages that are queued for peers, and acknowledgements if they are due.
 
-        All messages for one link go out together, which costs less than sending each at once.
-        Links without a connection keep theirs. Once many large buffers have been sent in this
-        turn, further ones wait, so that they do not delay small messages.
+        Once many large buffers have been sent in this turn, further ones wait, so that they do
+        not delay small messages.
         """
         if self._dirty:
             links = list(self._dirty)

@@ -49,21 +49,14 @@ class Pauses:
     def note_stopped_client(self, client: Session, now_s: float) -> None:
         """Tell the user of a program stopped with Ctrl-Z that its tasks keep running.
 
-        The user might otherwise believe that the computation is paused. Nothing is shown if the
-        client has no unfinished tasks, or if all engines are paused, too.
+        The user might otherwise believe that the computation is paused.
         """
         engines = self._sessions.by_engine.values()
         if self._tasks.are_left(client.id) and any(e.paused_until_s < now_s for e in engines):
             self.tell_stopped(client.peer.pid, GOING_ON)
 
     def keeps(self, peer: Session, now_s: float) -> bool:
-        """Return whether to keep waiting for a peer whose grace period is over.
-
-        Dropping a peer that is only paused would lose work. So an engine is kept while its
-        supervisor deliberately keeps it stopped, and for one grace period more. A client may be
-        kept if it is stopped, as by Ctrl-Z, or may be asleep while only the controller has its
-        results.
-        """
+        """Return whether to keep waiting for a peer whose grace period is over."""
         if peer.role == "client":
             return self._keeps_client(peer, now_s)
         return now_s < peer.paused_until_s + self._limits.away_grace_s

@@ -102,11 +102,9 @@ def find_scheme(name: str) -> type[Room]:
 def recorder_command(
     args: argparse.Namespace, history: HistoryOptions, secrets: ClusterSecrets
 ) -> list[str]:
-    """Return the command line that starts the recorder, the process that writes the history.
+    """Return the command line that starts the recorder.
 
-    It names the database and the log file that follow from the controller's own `args`, the
-    `history` options, and the controller's pid, so that the recorder exits with it. `secrets`
-    only yield the key of this run; they do not appear in the command.
+    `secrets` only yield the key of this run; they do not appear in the command.
     """
     database = settings.database_file(args.profile_dir, args.cluster_id)
     copied = [] if args.log_file is None else ["--log-file", str(args.log_file)]

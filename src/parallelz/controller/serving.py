@@ -36,11 +36,7 @@ def serve(
     scheme: type[Room],
     start_recorder: Callable[[], RecorderProcess] | None,
 ) -> int:
-    """Build the controller of this process, and run it until a signal or a client stops it.
-
-    Return the exit status, 0. `start_recorder` starts the process that writes the history, if
-    there is one.
-    """
+    """Build the controller of this process, and run it until a signal or a client stops it."""
     recording = Recording(
         start_recorder,
         limits=options.limits,

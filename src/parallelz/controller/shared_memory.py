@@ -68,10 +68,7 @@ class SharedMemory:
         return self._leases.hold(ref)
 
     def check_timers(self, now_s: float, is_connected: Callable[[str], bool]) -> None:
-        """Remove the shared memory that dead processes have left, once per `SWEEP_PERIOD_S`.
-
-        `is_connected` says whether the peer with a given session id is still connected.
-        """
+        """Remove the shared memory that dead processes have left, once per `SWEEP_PERIOD_S`."""
         if self._sweeper is not None and now_s >= self._sweep_s:
             self._sweep_s = now_s + SWEEP_PERIOD_S
             self._open.clear()

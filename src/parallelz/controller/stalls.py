@@ -130,10 +130,7 @@ class QueuedJobs:
             self._warned = waiting
 
     def explained(self, sentence: str) -> str:
-        """Append why the batch jobs are queued to a sentence that says there are no engines.
-
-        Any other sentence is returned as it is.
-        """
+        """Append why the batch jobs are queued to a sentence that says there are no engines."""
         is_known = self._why and self._source in self._sessions.by_id
         if is_known and sentence.endswith(NO_ENGINES):
             return f"{sentence}, because {self._why}"

@@ -92,11 +92,7 @@ class HostData:
         self.transfers.check_timers(now_s, is_restoring=True)
 
     def handle(self, session: Session, message: TransferMessage) -> None:
-        """Handle a message about large data that a host holds, needs or has fetched.
-
-        If a host is full, this first tries to make room there. It logs finished transfers for
-        timelines, and starts to copy away the results of a host that announces its exit.
-        """
+        """Handle a message about large data that a host holds, needs or has fetched."""
         if isinstance(message, RoomWanted):
             self._space.answer(session, message)
             return
@@ -154,8 +150,7 @@ class HostData:
         """Tell an engine, before it gets these tasks, which results must stay on its host.
 
         These are large results that other tasks need as inputs, that the user wants kept there,
-        or that replace lost ones. They then need not travel through the controller. `stage` is
-        the engine's queue of messages, `placed` names the tasks, and `work` has their options.
+        or that replace lost ones. They then need not travel through the controller.
         """
         if stage.depot is None or not _may_stay(work.options):
             return
@@ -170,9 +165,8 @@ class HostData:
     def check_timers(self, now_s: float, *, is_restoring: bool) -> None:
         """Do the periodic upkeep of the large results and arguments that stay on hosts.
 
-        This gives up hosts that stay unreachable, frees data that nobody needs, and postpones
-        the time limits of tasks that wait for data. While `is_restoring` after a controller
-        restart, the results of absent clients are not freed.
+        While `is_restoring` after a controller restart, the results of absent clients are not
+        freed.
         """
         if now_s < self._timers_s:
             return
@@ -219,10 +213,7 @@ class HostData:
         return is_awaited or task_id in self._scheduler.tasks
 
     def loads(self) -> list[HostLoad]:
-        """Return how much large data each host holds, has sent and has received.
-
-        Only hosts with a depot, the process that serves their large data, are listed.
-        """
+        """Return how much large data each host holds, has sent and has received."""
         return [
             HostLoad(
                 site.host,

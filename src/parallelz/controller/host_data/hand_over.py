@@ -74,10 +74,7 @@ class HandOver:
             self._told.clear()
 
     def _hand_over(self, site: Site, peer: Session) -> bool:
-        """Continue to copy a leaving host's results elsewhere; return whether all are safe.
-
-        `site` is the host's depot, and `peer` is its session.
-        """
+        """Continue to copy a leaving host's results elsewhere; return whether all are safe."""
         state = self._transfers.locations.hand_over(site, self._bytes_max)
         errors = {
             self._spilled.keep_result(value.key, self._transfers.bytes[value.key].buffers[0])

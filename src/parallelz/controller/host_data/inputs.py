@@ -119,11 +119,7 @@ class Inputs:
             self._look_up(missing)
 
     def _look_up(self, task_ids: list[TaskId]) -> None:
-        """Get the results of these finished tasks from the history, as inputs for other tasks.
-
-        When the recorder replies, the scheduler is told for each result whether it is
-        available. Without a history, it is told at once.
-        """
+        """Get the results of these finished tasks from the history."""
 
         def take(reply: Reply, buffers: Sequence[Buffer], now_s: float) -> None:
             looked_up = task_ids
@@ -144,10 +140,7 @@ class Inputs:
                 self.answer(task_id)
 
     def provide(self, message: ProvideValue, buffers: Sequence[Buffer]) -> None:
-        """Accept a client's reply to a request for an earlier result that a new task needs.
-
-        The scheduler is then told whether that input is available.
-        """
+        """Accept a client's reply to a request for an earlier result that a new task needs."""
         if message.is_held:
             self.offer(message.task_id, KeptResult(message.data, buffers))
         self.answer(message.task_id)

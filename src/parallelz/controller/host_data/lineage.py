@@ -33,8 +33,7 @@ RECIPES_BYTES_MAX = 1024**3  # of arguments; results beyond these limits are not
 class _Recipe:
     """What is needed to run a task again if its large result is lost with its host.
 
-    That is its function and arguments (`work`), and the retries that are left. It keeps the
-    recipes of its inputs alive, because these may have to be computed again first.
+    It keeps the recipes of its inputs alive, because these may have to be computed again first.
     """
 
     def __init__(self, work: Work, result: KeptResult, retries: int) -> None:
@@ -187,8 +186,7 @@ class Lineage:
 
         On success, clients and waiting tasks get the new result in place of the lost one.
         Otherwise they learn that it is lost for good, and why, unless its host has returned
-        meanwhile. `action` is the scheduler's verdict, `said` is the engine's report if there
-        is one, and `buffers` came with it.
+        meanwhile. `said` is the engine's report, if there is one.
         """
         task_id, recipe = self.reruns.pop(action.task_ids()[0])
         recipe.rerun_id = TaskId("")

@@ -50,8 +50,6 @@ class Owners:
         """Return the large value with this key, which a host has reported having.
 
         The client for which it was computed is presumed to need it, until that client says no.
-        This keeps results from being deleted after a controller restart, when it is not yet
-        known who still needs them.
         """
         known = self._locations.values.get(key)
         if known is not None and not known.task_id and known.holders:

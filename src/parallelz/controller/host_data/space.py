@@ -36,12 +36,7 @@ class HostSpace:
         return is_dropped
 
     def answer(self, engine: Session, wanted: RoomWanted) -> None:
-        """Try to make room on an engine's host for a large result that does not fit there.
-
-        Spare copies are deleted, or else other results move to other hosts. The engine is told
-        to wait and ask again if that may help, and otherwise to give up. `wanted` names the
-        task and the size of its result.
-        """
+        """Try to make room on an engine's host for a large result that does not fit there."""
         site = self._locations.sites.get(engine.depot)
         may_wait = self._locations.is_recovering
         if site is not None:
@@ -73,11 +68,7 @@ class HostSpace:
             self._locations.want(value, site)  # with a new number, so the report is ignored
 
     def has_room(self, site: Site, nbytes: int) -> bool:
-        """Return whether a host can take more bytes, and is still far from having to spill.
-
-        The host `site` has room if it has reported that nothing is spilled, is not known to be
-        full, and would use at most half of its memory limit with `nbytes` more.
-        """
+        """Return whether a host can take more bytes, and is still far from having to spill."""
         return (
             not self._is_crowded(site, nbytes) and site.load_bytes + nbytes <= site.full_bytes
         )

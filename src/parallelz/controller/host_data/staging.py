@@ -63,7 +63,7 @@ class Stage:
 
     @property
     def depot(self) -> Site | None:
-        """The record of the depot, the process that serves large data on the engine's host.
+        """The record of the depot on the engine's host.
 
         It is None if the host has no depot; the controller then sends the data itself, along
         with each task.
@@ -146,9 +146,8 @@ class Staging:
     def advance(self, changed: Sequence[str]) -> None:
         """Send engines the queued messages whose large inputs have reached their hosts.
 
-        Inputs that are still missing are requested, and the messages for one engine keep their
-        order. A task whose input is lost is reported to the scheduler. `changed` has the keys
-        of the values whose copies have changed, so that only these need another check.
+        `changed` has the keys of the values whose copies have changed, so that only these need
+        another check.
         """
         self.is_due = False
         for engine, stage in list(self.stages.items()):
@@ -207,9 +206,7 @@ class Staging:
     def _is_there(self, stage: Stage, staged: _Staged, value: Value) -> bool:
         """Return whether a large input of the queued message `staged` is ready for its engine.
 
-        It is ready if the engine's host has a copy of `value`, or else, if that host has no
-        depot or no room, if the controller has one to send along. Otherwise this requests the
-        transfer, provided that there is room.
+        If it is not, this requests the transfer, provided that there is room.
         """
         target = self._target(stage, value)
         if target is not self._locations.controller or self._admits(stage, staged, value):
@@ -258,11 +255,7 @@ class Staging:
             self._release(stage.sent.popleft())
 
     def waiting_tasks(self) -> Iterable[TaskId]:
-        """Yield for each engine the first task that waits for large values to arrive.
-
-        The scheduler believes that the task is with its engine, so the controller postpones its
-        time limit while it waits.
-        """
+        """Yield for each engine the first task that waits for large values to arrive."""
         for stage in self.stages.values():
             messages = (staged.message for staged in stage.waiting)
             if task := next((each for each in messages if isinstance(each, RunTask)), None):
@@ -271,8 +264,7 @@ class Staging:
     def needed_keys(self, site: Site) -> set[str]:
         """Return the keys of the values that tasks on a host need and have not opened yet.
 
-        Values are large inputs that are copied to the host `site` before a task is sent to its
-        engine. These copies must not be deleted or moved away to make room there.
+        These copies must not be deleted or moved away to make room there.
         """
         stages = [stage for stage in self.stages.values() if stage.depot is site]
         for stage in stages:
@@ -330,9 +322,7 @@ class Staging:
 def _detour(stage: Stage, value: Value, target: Site) -> str:
     """Return why data for an engine's host passes through the controller, or "".
 
-    The text, such as "a cannot reach b at <url>", explains the detour to a user who asks about
-    the task. It is also "" if the host has no depot. `stage` is the engine's queue, and
-    `target` is where `value` is being copied to.
+    It is also "" if the host has no depot. `target` is where `value` is being copied to.
     """
     host = stage.engine.peer.host
     if cause := value.refused.get(stage.engine.depot):

@@ -164,12 +164,7 @@ class Transfers:
     # -- messages --------------------------------------------------------------------------
 
     def handle(self, session: Session, message: TransferMessage) -> None:  # noqa: C901, PLR0912 - one arm for each message
-        """Update who holds which large values, or relay their data, as a peer's message says.
-
-        For example, a host reports its copies or a finished transfer, asks for a piece of a
-        value, or announces that it leaves. A client asks for a copy of a result, or releases
-        results. `session` is the sender.
-        """
+        """Update who holds which values, or relay their data, as a peer's message says."""
         if isinstance(message, DepotOpened):
             session.depot = message.depot_id
         elif isinstance(message, ReleaseResults):
@@ -235,11 +230,7 @@ class Transfers:
             self.locations.lose_copy(value, site, lost.cause)
 
     def restore(self) -> None:
-        """Make the large results that an earlier controller left on its disk available again.
-
-        After a restart, this registers them as the controller's own copies, so that tasks and
-        clients can still fetch them.
-        """
+        """Register the results that an earlier controller left on disk as this one's copies."""
         for key, block in self._spilled.take_results():
             self.bytes[key] = ValueBytes([block])
             self._add_copies(self.locations.controller, {key: size_of(block)})
@@ -332,9 +323,6 @@ class Transfers:
         """Carry out the transfers and deletions that `Locations` has planned.
 
         Return the keys of the values whose copies have changed.
-
-        This orders hosts and clients to fetch them and hosts to delete them, and does so itself
-        for the controller's copies.
         """
         changed: list[str] = []
         dropped: dict[Site, list[str]] = {}

@@ -64,11 +64,7 @@ class Losses:
         return self._losses.setdefault(death.session_id, _Loss(death.cause, set()))
 
     def client_has_returned(self, client: SessionId) -> None:
-        """Note that a client sends no more tasks from before the restart.
-
-        The record of an engine's loss waits for the clients that may resubmit tasks which the
-        engine had started. It need not wait for this one any more.
-        """
+        """Note that a client sends no more tasks from before the restart."""
         for loss in self._losses.values():
             loss.clients.discard(client)
 

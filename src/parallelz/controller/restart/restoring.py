@@ -36,11 +36,6 @@ class Restoring:
     that the history does not know, or whose last results it lacks. New engines wait as long. If
     the database fails for `GIVE_UP_S`, the cluster continues without the history, and clients
     learn which of their tasks are lost.
-
-    Parameters
-    ----------
-    tasks, sessions, membership, rejoining, recording
-        The parts of the controller that it works with.
     """
 
     def __init__(
@@ -70,8 +65,7 @@ class Restoring:
     def begin(self, now_s: float) -> None:
         """Start to read the unfinished tasks from the history, after a controller restart.
 
-        Call this before the controller's event loop. Clients and engines are not admitted until
-        all is loaded, so that they find their tasks known.
+        Call this before the controller's event loop.
         """
         self.is_over = False
         self._membership.is_closed = self._membership.holds_newcomers = True
