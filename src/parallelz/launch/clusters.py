@@ -22,9 +22,8 @@ logger = logging.getLogger(__name__)
 def find(profile_dir: Path) -> tuple[list[ClusterFacts], list[ClusterError]]:
     """Return the content of all cluster files in a profile, and an error per invalid one.
 
-    Clusters that have ended are included, so that commands can list them or clean up after
-    them. Errors are returned instead of raised, so that one damaged file does not hide the
-    other clusters.
+    Clusters that have ended are included. Errors are returned instead of raised, so that one
+    damaged file does not hide the other clusters.
     """
     clusters, errors = [], []
     for path in sorted((profile_dir / "security").glob("cluster*.json")):
@@ -82,12 +81,7 @@ def clean(profile_dir: Path, *, force: bool = False) -> tuple[list[str], list[Cl
 
 
 def _name_jobs(facts: ClusterFacts) -> None:
-    """Warn that a cluster's batch jobs are not cancelled, although its files are removed.
-
-    This happens when the user forces the cleanup of a cluster on another host that may still be
-    running. The warning lists the job ids, because their record is about to be removed and the
-    user may have to cancel them by hand.
-    """
+    """Warn that a cluster's batch jobs are not cancelled, although its files are removed."""
     for launched in [*facts.engine_sets.values(), facts.controller]:
         if launched and launched.details.get("jobs"):
             logger.warning(

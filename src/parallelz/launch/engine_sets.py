@@ -43,10 +43,7 @@ class EngineSets:
         return dict(self._sets)
 
     def chosen(self, set_id: str | None) -> dict[str, EngineSet]:
-        """Return the set of engines with this id, or all sets for None, as a dict by id.
-
-        Raise ClusterError if there is no such set.
-        """
+        """Return the set of engines with this id, or all sets for None, as a dict by id."""
         if set_id is None:
             return self.by_id()
         if set_id not in self._sets:
@@ -57,9 +54,7 @@ class EngineSets:
     def attach(self, facts: ClusterFacts, place: LaunchContext) -> None:
         """Add the sets of engines that other processes have started, from the cluster file.
 
-        `facts` is the content of that file. Afterwards this process can monitor, signal and
-        stop these engines, such as those from ``ipclusterz engines``. A set that was restarted
-        elsewhere replaces the known one.
+        A set that was restarted elsewhere replaces the known one.
         """
         for set_id, launched in facts.engine_sets.items():
             known = self._sets.get(set_id)
@@ -72,8 +67,6 @@ class EngineSets:
         """Make this process responsible for all sets, because their starter is gone.
 
         From then on, this process submits replacements for their batch jobs when these end.
-        Otherwise a cluster that outlives the program that started it would lose its engines for
-        good.
         """
         self._own = self.by_id()
         for engines in self._own.values():
@@ -175,56 +168,37 @@ class EngineSets:
 
     @property
     def has_running(self) -> bool:
-        """Whether any set of engines has not ended, even if its jobs are still queued.
-
-        While one has not, engines may still join, so it is too early to give up on tasks that
-        wait for one.
-        """
+        """Whether any set of engines has not ended, even if its jobs are still queued."""
         return any(engines.state != "after" for engines in self.by_id().values())
 
     @property
     def has_losses(self) -> bool:
-        """Whether a set, or a job that can be replaced, has ended without being stopped.
-
-        Then jobs may need replacing, or waiting tasks may be left without engines.
-        """
+        """Whether a set, or a job that can be replaced, has ended without being stopped."""
         return bool(self.lost() or self.replaceable())
 
     @property
     def are_all_own(self) -> bool:
-        """Whether this process has started or adopted all known sets of engines.
-
-        If not, other processes manage engines too. Then their environment is unknown here, and
-        tasks get longer to wait for lost engines, which those processes may replace.
-        """
+        """Whether this process has started or adopted all known sets of engines."""
         return self.by_id().items() <= dict(self._own).items()
 
     def ended_of_others(self) -> list[EngineSet]:
         """Return the sets of engines that other processes have started and that have ended.
 
-        A wait for new engines ignores these sets instead of reporting their end as an error,
-        because the new engines replace them, for example after MPI ranks have aborted. Return
-        an empty list if this process has started no engines itself.
+        This process's engines replace them, for example after MPI ranks have aborted. Return an
+        empty list if it has started no engines itself.
         """
         own = [*dict(self._own).values()]
         ended = (each for each in self.by_id().values() if each.state == "after")
         return [each for each in ended if each not in own] if own else []
 
     def replaceable(self) -> dict[str, EngineSet]:
-        """Return the sets of engines with ended batch jobs that may be submitted again, by id.
-
-        Jobs end by themselves, for example at their walltime. If tasks still wait, `resubmit`
-        brings the engines of these sets back.
-        """
+        """Return the sets with ended batch jobs that may be submitted again, by id."""
         return {
             set_id: engines for set_id, engines in self.by_id().items() if engines.may_resubmit
         }
 
     def lost(self) -> dict[str, EngineSet]:
-        """Return the sets of engines that have ended unasked and will not be replaced, by id.
-
-        Tasks that only these engines could run must be failed, or they would wait forever.
-        """
+        """Return the sets that have ended unasked and will not be replaced, by id."""
         return {
             set_id: engines
             for set_id, engines in self.by_id().items()
@@ -234,9 +208,8 @@ class EngineSets:
     def resubmit(self, set_id: str, finished_count: int, *, is_last_chance: bool) -> bool:
         """Replace the ended batch jobs of a set, and record the new jobs in the cluster file.
 
-        Return False if the batch system has refused one. `finished_count` is how many tasks the
-        cluster has finished, and `is_last_chance` says that it has no other engines or jobs.
-        Both decide whether an attempt counts towards `resubmit_limit`.
+        Return False if the batch system has refused one. `EngineSet.resubmit` describes the
+        parameters.
         """
         with self._changing_facts() as facts:
             engines = self._sets.get(set_id)
@@ -257,8 +230,7 @@ class EngineSets:
     def refresh(self, place: LaunchContext) -> bool:
         """Update the sets of engines from the cluster file; return whether they have changed.
 
-        Other processes may have started or stopped some. Check this before giving up on tasks
-        for lack of engines, because new ones may be on their way.
+        Other processes may have started or stopped some.
         """
         with self._changing_facts() as facts:
             before = self.by_id()
@@ -292,10 +264,7 @@ class EngineSets:
         return "\n".join(engines.explain_end() for engines in self.by_id().values())
 
     def why_waiting(self) -> str:
-        """Return why engines have not started yet, such as why their jobs are queued, or "".
-
-        The text joins the reasons of all sets.
-        """
+        """Return why engines have not started yet, such as why their jobs are queued, or ""."""
         waiting = [engines.why_waiting() for engines in self.by_id().values()]
         return "\n".join(filter(None, waiting))
 
@@ -314,11 +283,7 @@ class EngineSets:
 def default_count(
     launcher: str, launcher_options: Mapping[str, Any], options: EngineOptions
 ) -> int:
-    """Return how many engines to start if the user has given no number.
-
-    With `gpus_per_engine`, the launchers ``local`` and ``srun`` start as many as there are GPUs
-    for. Otherwise the launcher decides, for example one per core.
-    """
+    """Return how many engines to start if the user has given no number."""
     if launcher in ("local", "srun") and options.gpus_per_engine:
         from parallelz.launch import srun  # slow, and rarely needed
 
@@ -334,8 +299,7 @@ def with_room_for(
 ) -> EngineOptions:
     """Return engine options for a cluster that may grow to `count_max` engines.
 
-    Each local engine then gets only its share of the cores, so that later ones have some. If
-    `count_max` is None, return the options unchanged.
+    Each local engine then gets only its share of the cores, so that later ones have some.
     """
     if count_max is None:
         return options
@@ -356,8 +320,7 @@ def check_request(
 
     The resources of other hosts are not checked, because only the processes there can see them.
 
-    This starts nothing, so a cluster can refuse a bad request before it has processes to clean
-    up.
+    This starts nothing.
     """
     # A launcher checks its options when it is created, and does nothing else yet.
     engine_launcher(launcher)(
@@ -372,8 +335,5 @@ def check_request(
 
 
 def is_special(engines: EngineSet) -> bool:
-    """Return whether a set's engines have labels or resources, which tasks may require.
-
-    If such a set is lost, the cluster's other engines may be unable to run those tasks.
-    """
+    """Return whether a set's engines have labels or resources, which tasks may require."""
     return bool(engines.options.labels or engines.options.offered_resources)

@@ -42,11 +42,7 @@ ENDS_WHEN_ASKED = (0, -signal.SIGTERM, 128 + signal.SIGTERM)
 
 
 class ControllerInJob(LaunchedController, BatchJobs):
-    """The base of launchers that run the controller in a batch job or a Kubernetes pod.
-
-    It submits the job, and waits until the controller can be reached. A subclass supplies the
-    job's script.
-    """
+    """The base of launchers that run the controller in a batch job or a Kubernetes pod."""
 
     ready_check_period_s = 0.1  # a file from another host can only be polled
 
@@ -66,11 +62,7 @@ class ControllerInJob(LaunchedController, BatchJobs):
     # -- starting --------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Submit the controller's job, without waiting until it starts.
-
-        If the cluster must end with this process, also start a thread that sends heartbeats to
-        the job.
-        """
+        """Submit the controller's job, without waiting until it starts."""
         super().start()
         if self._place.parent_pid is not None:
             self._send_heartbeat()
@@ -153,10 +145,7 @@ class ControllerInJob(LaunchedController, BatchJobs):
     # -- its end ---------------------------------------------------------------------------
 
     def take(self, job_id: str, job: Job) -> None:
-        """Store the state of the controller's job, and log an error if the job has failed.
-
-        The error tells the user why a cluster that was working has gone.
-        """
+        """Store the state of the controller's job, and log an error if the job has failed."""
         super().take(job_id, job)
         if self._was_ready and self.has_failed:
             logger.error("%s", self.explain_end())
@@ -171,9 +160,7 @@ class ControllerInJob(LaunchedController, BatchJobs):
 class BatchController(ControllerInJob):
     """The base of launchers that submit a cluster's controller as a job of a batch system.
 
-    A subclass names the system, such as Slurm. This helps where the engines' jobs cannot reach
-    a controller on the login node. The class writes the job's script, and touches a file to
-    show the job that the submitting process is alive.
+    This helps where the engines' jobs cannot reach a controller on the login node.
     """
 
     system: BatchSystem
@@ -207,11 +194,7 @@ class BatchController(ControllerInJob):
 
 
 def can_be_reached(info: ConnectionInfo) -> bool:
-    """Return whether a controller answers at one of its addresses.
-
-    On the controller's own host, it is enough that its Unix socket exists. Otherwise the TCP
-    addresses in `info` are tried, except loopback ones.
-    """
+    """Return whether a controller answers at one of its addresses."""
     if info.ipc_url and info.host_id == host_id():
         return Path(info.ipc_url.removeprefix("ipc://")).exists()
     # A loopback address would not lead to the other host.
@@ -221,7 +204,6 @@ def can_be_reached(info: ConnectionInfo) -> bool:
 def answers(url: str) -> bool:
     """Return whether a controller answers at this address, also through a forwarded port.
 
-    It opens a TCP connection to `url`, and waits for the first byte of ZeroMQ's greeting.
     Connecting alone would prove nothing, because a forwarded port accepts connections even if
     no controller is behind it.
     """

@@ -97,8 +97,7 @@ class JobController(LocalController):
 def facts_of(place: LaunchContext) -> ClusterFacts:
     """Return the content of the cluster file of the cluster that this job belongs to.
 
-    A job may wait long in the queue, so it checks this way that its cluster still exists before
-    it starts a controller.
+    A job may wait so long in the queue that its cluster is gone.
 
     Raises
     ------
@@ -203,11 +202,7 @@ def _stop(number: int, frame: object) -> None:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run a cluster's controller inside a batch job, until it ends; return the exit status.
-
-    This is the program that the job's script starts, and `argv` has its options. The signals
-    with which a batch system ends a job stop the controller gracefully.
-    """
+    """Run a cluster's controller inside a batch job, until it ends; return the exit status."""
     parser = controller_parser("parallelz.launch.batch.controller_job")
     parser.add_argument("--log", type=Path, required=True, help="log file of the controller")
     parser.add_argument(

@@ -68,7 +68,7 @@ class JobHolder(Protocol):
     def take(self, job_id: str, job: Job) -> None:
         """Store `job`, the state that a poll has just found for the job `job_id`.
 
-        `BatchQueue` calls this in its polling thread, even if the state has not changed.
+        This runs in the polling thread, even if the state has not changed.
         """
 
 
@@ -206,10 +206,7 @@ class BatchQueue:
     def _job_environment(self, script: str) -> dict[str, str] | None:
         """Return the environment variables for the command that submits the job `script`.
 
-        The job inherits them. If the system may show them to other users, only variables that
-        are known to be harmless are passed. Those that would override the script's directives
-        are left out. Return None, for the usual environment, if this system's jobs inherit
-        nothing.
+        None means the usual environment, for a system whose jobs inherit nothing.
         """
         if not self.system.copies_environment:
             return None
@@ -227,11 +224,7 @@ class BatchQueue:
         )
 
     def _note_answer(self, error: str) -> None:
-        """Record the outcome of a query to the batch system: its `error`, or "" for a success.
-
-        After several failures in a row, no jobs are submitted until a query succeeds. Both
-        changes are logged.
-        """
+        """Record the outcome of a query: its `error`, or "" for a success."""
         with self._changed:
             name, was_open = self.system.name, self.is_open
             self._failure_count = self._failure_count + 1 if error else 0
@@ -276,8 +269,7 @@ class BatchQueue:
     def _find_submitted(self, system: BatchSystem, path: str, error: QueueError) -> str:
         """Find a job whose submission has timed out, but may have been accepted; return its id.
 
-        The job is recognized by `path`, its script. If it is not found, raise QueueError with
-        the submission's `error`, and advice to look for the job by hand.
+        The job is recognized by `path`, its script. `error` is that of the submission.
         """
         if command := system.find_command(user_name()):
             with contextlib.suppress(QueueError):  # the first error says more
@@ -295,8 +287,7 @@ class BatchQueue:
     def watch(self, holder: JobHolder) -> None:
         """Start polling the jobs of the launcher `holder`, until all of them have ended.
 
-        This returns at once. A background thread, which all launchers share, passes each state
-        to ``holder.take``, so that the launcher notices when its jobs start or end.
+        This returns at once. A background thread passes each state to ``holder.take``.
         """
         with self._changed:
             if holder not in self._holders:
@@ -472,10 +463,7 @@ def _write(stdin: IO[str], script: str) -> None:
 
 
 def _read(command: Sequence[str], output: str, read: Callable[[str], T]) -> T:
-    """Return the `output` of a batch system's `command`, as parsed by the function `read`.
-
-    If the format is unexpected, raise QueueError with the start of the output.
-    """
+    """Return the `output` of a batch system's `command`, as parsed by the function `read`."""
     try:
         return read(output)
     except (ValueError, KeyError, IndexError) as error:

@@ -99,9 +99,8 @@ def read_given(given: Mapping[str, Mapping[str, Any]], command: Command) -> Conf
 def read_settings(settings: Sequence[Setting], command: Command) -> Configuration:
     """Check options such as ``--Cluster.n=4``, and return their values by section.
 
-    The strings from the command line are converted to the types of their options, as in
-    ``{"Cluster": {"n": 4}}``. An option that takes a list or dict may be repeated. Raise
-    MisusedOption for an invalid value, or for an option that `command` does not have.
+    An option that takes a list or dict may be repeated. Raise MisusedOption for an invalid
+    value, or for an option that `command` does not have.
     """
     texts_of: dict[tuple[str, str], list[str]] = {}
     for setting in settings:
@@ -187,8 +186,7 @@ def _values(
 def _converted(section: str, option: str, value: object, command: Command) -> object:
     """Return a value from a configuration file or command line in its option's type.
 
-    Raise ClusterError if the value is invalid, so that the user learns of it before any process
-    starts.
+    Raise ClusterError if the value is invalid.
     """
     try:
         configured = classes_of(command)[section](config=Config({section: {option: value}}))

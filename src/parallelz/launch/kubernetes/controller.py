@@ -71,9 +71,7 @@ class KubernetesController(KubernetesJob, ControllerInJob):
     def from_facts(cls, facts: LaunchedFacts, place: LaunchContext) -> Self:
         """Return a launcher for a controller's Job that another process has created.
 
-        `facts` is its entry in the cluster file; the Job may have ended. If clients reached the
-        pod through a forwarded port that does not answer any more, this process forwards that
-        port again.
+        If the forwarded port does not answer any more, this process forwards it again.
         """
         controller = super().from_facts(facts, place)
         with contextlib.suppress(FileNotFoundError):  # it is not ready yet
@@ -130,8 +128,7 @@ class KubernetesController(KubernetesJob, ControllerInJob):
         """Write the connection files with the pod's addresses; return the clients' info.
 
         `here` is the controller's URL for this host, often a forwarded local port, and `there`
-        is its URL for other pods. Clients get `here` as their first address, and engines get
-        `there`.
+        is its URL for other pods.
         """
         urls = {"client": [here, there], "engine": [there, here], "recorder": []}
         common = {"ipc_url": "", "host": self._name, "host_id": "", "shared_memory": ""}

@@ -63,11 +63,7 @@ class LocalController(LaunchedController, LocalProcess):
         return self._verdict != "" and self.state == "after"
 
     def start(self) -> None:
-        """Start the controller process, and return without waiting until it listens.
-
-        The controller reports that through a pipe. Call `wait_ready` to wait for it, and to
-        learn whether the start has failed.
-        """
+        """Start the controller process, and return without waiting until it listens."""
         self._ready_fd, writer = os.pipe()
         try:
             self._spawn(self._command(ready_fd=number_for_child(writer)), [writer])
@@ -80,9 +76,7 @@ class LocalController(LaunchedController, LocalProcess):
     def adopted(self, options: ControllerOptions, changing_facts: ChangingFacts) -> Self:
         """Return a launcher that takes over a controller that another process has started.
 
-        From then on, this process restarts the controller if it dies, or at once if it is dead
-        already. A restart uses `options`. `changing_facts` locks the cluster file, in which the
-        new process is recorded.
+        This process then restarts the controller if it dies, or at once if it is dead already.
         """
 
         def wait_for_exit() -> int:

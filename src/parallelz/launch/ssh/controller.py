@@ -47,9 +47,8 @@ class SSHControllerOptions(LoginOptions, frozen=True):
 def profile_dir_there(options: SSHControllerOptions, here: Path) -> str:
     """Return the directory in which a controller on an SSH host stores its task history.
 
-    That is the option ``profile_dir``, or else `here`, the local profile directory. A path
-    below the home directory becomes ``~/...``, because the home directory may differ on that
-    host.
+    A path below the home directory becomes ``~/...``, because the home directory may differ on
+    that host.
     """
     if options.profile_dir:
         return options.profile_dir

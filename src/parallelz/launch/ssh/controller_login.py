@@ -164,9 +164,7 @@ class ControllerKeeper:
     def _follow(self, process: subprocess.Popen[bytes]) -> int:
         """Look after the ssh `process` of a remote controller; return its exit code.
 
-        Until it exits, send heartbeats, which tell the other host that this one is still there,
-        and handle the messages from that host. Terminate ssh if a requested stop takes too
-        long.
+        Meanwhile, send heartbeats, which tell the other host that this one is still there.
         """
         sign_s = 0.0
         while process.poll() is None:
@@ -183,11 +181,7 @@ class ControllerKeeper:
         return process.returncode
 
     def _wait(self, timeout_s: float) -> None:
-        """Wait up to `timeout_s` for a signal or for output from the remote host; handle it.
-
-        After SIGTERM or SIGINT, or if this process's parent is gone, ask the remote controller
-        to stop.
-        """
+        """Wait up to `timeout_s` for a signal or for output from the remote host; handle it."""
         watched = [self._waking] if self._answers is None else [self._waking, self._answers.fd]
         found = select.select(watched, [], [], timeout_s)[0]
         signals = os.read(self._waking, 4096) if self._waking in found else b""
