@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from parallelz.system.signals.signal_delay import signal_delay
+from parallelz.system.python.signal_delay import signal_delay
 
 pytestmark = pytest.mark.process
 
@@ -75,7 +75,7 @@ def test_a_handler_that_raises_does_not_hold_back_the_next_signal(noted):
 
 LEAVES_NOTHING = """
 import asyncio, faulthandler, gc, multiprocessing, signal, sys, threading, parallelz
-from parallelz.system.signals.signal_actions import _native_handler
+from parallelz.system.python.signal_actions import _native_handler
 
 def state():
     handlers = [(signal.getsignal(k), _native_handler(k)) for k in signal.valid_signals()]

@@ -16,7 +16,7 @@ from parallelz.client.wire.pending.submission import HAS_GIL, Submission
 from parallelz.ids import Digest
 from parallelz.protocol.buffers import SharedBuffer
 from parallelz.system.memory.gc_pause import pauses
-from parallelz.system.signals.signal_delay import signal_delay
+from parallelz.system.python.signal_delay import signal_delay
 
 CANCELLED_NOTE = "The tasks of this call were cancelled."
 

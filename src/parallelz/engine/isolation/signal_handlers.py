@@ -12,8 +12,7 @@ from functools import partial
 from types import FrameType
 
 from parallelz.system.python.internals import getsignal
-from parallelz.system.signals.signal_actions import Handler, exchange_handler
-from parallelz.system.signals.signal_errors import NUMBERS
+from parallelz.system.python.signal_actions import NUMBERS, Handler, exchange_handler
 
 logger = logging.getLogger(__name__)
 

@@ -1,1 +1,1 @@
-"""Signals within one process: their handlers, their delay, and the waits that they end."""
+"""Signals within one process: their handlers, and the waits that they end."""

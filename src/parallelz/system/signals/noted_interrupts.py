@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from types import FrameType
 
-from parallelz.system.signals.signal_actions import exchange_handler
+from parallelz.system.python.signal_actions import exchange_handler
 
 
 @contextmanager

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from types import FrameType
 
-from parallelz.system.signals.signal_actions import exchange_handler
+from parallelz.system.python.signal_actions import exchange_handler
 
 
 @contextmanager

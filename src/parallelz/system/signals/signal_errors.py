@@ -7,30 +7,10 @@ exception. Code that wraps exceptions, or falls back after one, must re-raise it
 from __future__ import annotations
 
 import pickle
-import signal
 import threading
 
 from parallelz.system.python.internals import getsignal
-
-# Plain numbers, without the enums of the module `signal`, which make it ten times
-# slower. `SIGPROF` is missing, because its handlers only look at the interrupted function.
-NUMBERS = tuple(
-    int(getattr(signal, name))
-    for name in (
-        "SIGINT",
-        "SIGALRM",
-        "SIGTERM",
-        "SIGHUP",
-        "SIGQUIT",
-        "SIGUSR1",
-        "SIGUSR2",
-        "SIGURG",  # by which engines interrupt a task
-        "SIGBREAK",  # the same on Windows
-        "SIGVTALRM",
-        "SIGXCPU",
-    )
-    if hasattr(signal, name)
-)
+from parallelz.system.python.signal_actions import NUMBERS
 
 
 def pass_on_signal_error(error: BaseException) -> None:

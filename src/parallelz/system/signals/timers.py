@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from parallelz.system.processes.own_signals import INTERRUPT_SIGNAL
 from parallelz.system.python.internals import getsignal
-from parallelz.system.signals.signal_actions import Handler
+from parallelz.system.python.signal_actions import Handler
 
 if sys.platform == "win32":
     import ctypes

@@ -17,6 +17,26 @@ from parallelz.system.python.internals import getsignal, set_handler
 
 Handler = Callable[[int, FrameType | None], object]
 
+# Plain numbers, without the enums of the module `signal`, which make it ten times
+# slower. `SIGPROF` is missing, because its handlers only look at the interrupted function.
+NUMBERS = tuple(
+    int(getattr(signal, name))
+    for name in (
+        "SIGINT",
+        "SIGALRM",
+        "SIGTERM",
+        "SIGHUP",
+        "SIGQUIT",
+        "SIGUSR1",
+        "SIGUSR2",
+        "SIGURG",  # by which engines interrupt a task
+        "SIGBREAK",  # the same on Windows
+        "SIGVTALRM",
+        "SIGXCPU",
+    )
+    if hasattr(signal, name)
+)
+
 # More than any ``struct sigaction`` has. The first is the handler; all zero is the default.
 _ACTION_WORDS = 64
 

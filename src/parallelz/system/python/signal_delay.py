@@ -1,4 +1,4 @@
-"""Defers signal handlers, so that a client handles each message atomically.
+"""Defers signal handlers, so that a message or a fork is handled atomically.
 
 Python runs a handler between any two instructions of the main thread, and the handler may
 raise: Ctrl-C does, and so does a timeout set with `signal.alarm`. In the middle of a message,
@@ -13,13 +13,12 @@ from __future__ import annotations
 
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from types import FrameType
 
-from parallelz.system.processes.forks import disowned_by_forks
 from parallelz.system.python.internals import getsignal
-from parallelz.system.signals.signal_actions import Handler, exchange_handler
-from parallelz.system.signals.signal_errors import NUMBERS
+from parallelz.system.python.signal_actions import NUMBERS, Handler, exchange_handler
 
 
 class SignalDelay:
@@ -86,14 +85,20 @@ class SignalDelay:
             if self._arrived:
                 self._run_handlers()
 
-    def call_whole(self, function: Callable[[], object]) -> None:
-        """Call a quick function, and postpone signals such as Ctrl-C until it ends."""
+    @contextmanager
+    def held(self) -> Iterator[None]:
+        """Postpone signals such as Ctrl-C until the end of a short block."""
         is_holding = self.hold()
         try:
-            function()
+            yield
         finally:
             if is_holding:
                 self.release()
+
+    def call_whole(self, function: Callable[[], object]) -> None:
+        """Call a quick function, and postpone signals such as Ctrl-C until it ends."""
+        with self.held():
+            function()
 
     def disown(self) -> None:
         """End the postponing of signals in a fork, and restore the program's handlers.
@@ -126,4 +131,3 @@ class SignalDelay:
 
 
 signal_delay = SignalDelay()
-disowned_by_forks(signal_delay)
