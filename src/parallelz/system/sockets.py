@@ -135,9 +135,7 @@ else:
     def send_parts(line: socket.socket, parts: Sequence[memoryview]) -> int:
         """Send as much of these buffers as one call takes; return the number of bytes.
 
-        One system call sends the parts of a message to the socket `line`, without copying them
-        together first. A closed connection raises an error instead of SIGPIPE, where the system
-        allows that.
+        A closed connection raises an error instead of SIGPIPE, where the system allows that.
         """
         return line.sendmsg(parts, (), NO_SIGPIPE)
 
