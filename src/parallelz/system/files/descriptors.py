@@ -19,10 +19,7 @@ _WINDOWS_FILES_MAX = 8192  # of its C library; sockets do not count
 
 
 def open_files_max() -> float:
-    """Return how many files this process may have open at once (``ulimit -n``).
-
-    The result is infinite if there is no limit.
-    """
+    """Return how many files this process may have open at once; infinite without a limit."""
     if sys.platform == "win32":
         count: float = _WINDOWS_FILES_MAX
     else:

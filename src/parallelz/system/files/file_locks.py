@@ -49,25 +49,17 @@ if sys.platform == "win32":
             raise last_error()
 
     def open_directory(path: Path) -> int:
-        """Return a descriptor with which `lock` or `try_lock` can lock a directory.
-
-        Windows cannot lock directories, so this opens or creates the file ``<path>.lock``
-        instead.
-        """
+        """Return a descriptor with which `lock` or `try_lock` can lock a directory."""
         return open_fd(f"{path}.lock", os.O_RDONLY | os.O_CREAT)
 
     def is_current(fd: int, path: Path) -> bool:
-        """Return whether the directory that `open_directory` has opened as `fd` still exists.
-
-        On Windows, `fd` is a separate lock file, so only `path` is checked.
-        """
+        """Return whether the directory of `open_directory` still exists."""
         return path.is_dir()
 
     def forget_directory(path: Path) -> None:
-        """Delete the file that stands in for a directory, because Windows cannot lock one.
+        """Delete the file that stands in for a directory that has been removed.
 
-        Call this after removing the directory, or ``<path>.lock`` stays behind. Nobody may lock
-        it meanwhile.
+        Nobody may lock it meanwhile.
         """
         remove(f"{path}.lock")
 

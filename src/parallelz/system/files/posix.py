@@ -39,8 +39,6 @@ def remove(path: str | os.PathLike[str]) -> None:
 def changed_ns(path: str, status: os.stat_result) -> int:
     """Return when a file's content or metadata last changed, in nanoseconds.
 
-    `status` is the result of `os.stat` for `path`, which only the Windows version needs. Unlike
-    the modification time, this time cannot be set back, so it also reveals a file that was
-    replaced with ``cp -p``.
+    Only the Windows version needs `path`.
     """
     return status.st_ctime_ns

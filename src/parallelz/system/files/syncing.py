@@ -22,10 +22,7 @@ def _sync(fd: int) -> None:
 
 
 def sync_file(file: IO[bytes]) -> None:
-    """Wait until the disk has what was written, if its file system can tell.
-
-    It is no error if the file system does not support that.
-    """
+    """Wait until the disk has what was written, if its file system can tell."""
     file.flush()
     try:
         _sync(file.fileno())
@@ -37,8 +34,8 @@ def sync_file(file: IO[bytes]) -> None:
 def sync_folder(path: Path) -> None:
     """Wait until a folder's list of files is on the disk, on systems that allow that.
 
-    Call it after creating or renaming a file, as for a saved map. Otherwise a power failure
-    could lose the file's name even though its content was synced. Errors are ignored.
+    Call it after creating or renaming a file. Otherwise a power failure could lose the file's
+    name even though its content was synced.
     """
     with contextlib.suppress(OSError):
         descriptor = os.open(path, os.O_RDONLY)

@@ -56,10 +56,7 @@ class Overlapped(ctypes.Structure):
 
 
 def open_fd(path: str | os.PathLike[str], flags: int) -> int:
-    """Open a file like `os.open`, but let others rename or remove it while it is open.
-
-    Only this user and the system can access a newly created file.
-    """
+    """Open a file like `os.open`, but let others rename or remove it while it is open."""
     access: int = _winapi.FILE_GENERIC_READ
     if flags & (os.O_WRONLY | os.O_RDWR):
         access |= _winapi.FILE_GENERIC_WRITE
@@ -146,11 +143,7 @@ def remove(path: str | os.PathLike[str]) -> None:
 
 
 def _patiently(attempt: Callable[[], T]) -> T:
-    """Repeat a call while its file is in use, which looks like a lack of permission.
-
-    Windows raises PermissionError while another process has the file open, often only for a
-    moment. Return the result of `attempt`, or raise that error if it persists for `PATIENCE_S`.
-    """
+    """Repeat a call while its file is in use, which looks like a lack of permission."""
     backoff, until_s = Backoff(0.001, 0.05), time.monotonic() + PATIENCE_S
     while time.monotonic() < until_s:
         with contextlib.suppress(PermissionError):

@@ -18,10 +18,7 @@ def user_tag() -> str:
 
 
 def access_of(file: Path | int, *, follows_links: bool = True) -> Access:
-    """Return who may use a file or directory, given its path or descriptor.
-
-    Without `follows_links`, a symbolic link itself is examined.
-    """
+    """Return who may use a file or directory, given its path or descriptor."""
     status = os.stat(file, follow_symlinks=follows_links)
     is_ours = status.st_uid == os.geteuid()
     others = 0o007 if is_ours and _is_group_of_pod(status.st_gid) else 0o077
@@ -38,10 +35,8 @@ def access_of(file: Path | int, *, follows_links: bool = True) -> Access:
 def _is_group_of_pod(gid: int) -> bool:
     """Return whether this process runs in a pod of Kubernetes, and belongs to the group.
 
-    Each start of a pod with an ``fsGroup`` opens all files of its volumes to that group.
-
-    `access_of` therefore does not count that group as other users, or the user's own files
-    would no longer pass as private.
+    Each start of a pod with an ``fsGroup`` opens all files of its volumes to that group. They
+    must still pass as private.
     """
     return "KUBERNETES_SERVICE_HOST" in os.environ and gid in (os.getegid(), *os.getgroups())
 
