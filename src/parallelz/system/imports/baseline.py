@@ -19,9 +19,8 @@ from parallelz.system.imports.snapshots import Change, Node, Readings, Snapshot
 class Baseline:
     """A quick test of whether the user's modules have changed since this object was created.
 
-    It keeps a flat list of all references that the objects of the modules hold. Comparing two
-    such lists runs in C, so a repeated map can skip the slow search for changes, object by
-    object.
+    It keeps a flat list of all references that the objects of the modules hold, because
+    comparing two such lists runs in C.
     """
 
     def __init__(self, compared: Collection[Snapshot]) -> None:
