@@ -30,8 +30,7 @@ def enclosing(resource: str, root: Path, membership: Path) -> Iterator[tuple[Pat
 def text_in(path: Path) -> str:
     """Return the content of a file; "" if it cannot be read.
 
-    Which files of cgroups and /proc exist depends on the system. So a missing one is no error,
-    and just means that there is no such limit or figure.
+    Which files of cgroups and /proc exist depends on the system.
     """
     try:
         return os.fsdecode(path.read_bytes())

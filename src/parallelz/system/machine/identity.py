@@ -11,11 +11,7 @@ from pathlib import Path
 
 
 def kernel_id() -> str:
-    """Return an id that is equal for processes that can see each other's pids.
-
-    On Linux, it identifies the boot and the pid namespace. Elsewhere, it is an id of the boot
-    or the host name.
-    """
+    """Return an id that is equal for processes that can see each other's pids."""
     parts: list[str] = []
     if sys.platform == "linux":
         with contextlib.suppress(OSError):
