@@ -65,10 +65,7 @@ def _available_on_machine() -> int:
 
 
 def _limits(root: Path, membership: Path) -> Iterator[tuple[int, Path, bool]]:
-    """Yield each cgroup memory limit in bytes, its directory, and whether it is version 1.
-
-    Limits that are not below the machine's RAM are left out.
-    """
+    """Yield each cgroup memory limit in bytes, its directory, and whether it is version 1."""
     for directory, is_version_1 in enclosing("memory", root, membership):
         # Above `memory.high`, the kernel slows processes down until they hardly move.
         names = ("memory.limit_in_bytes",) if is_version_1 else ("memory.max", "memory.high")
@@ -94,10 +91,7 @@ def _field(text: str, name: str) -> int | None:
 
 
 def offer_to_oom_killer() -> None:
-    """Make the kernel kill this process and its descendants first when memory runs out.
-
-    It works only on Linux.
-    """
+    """Make Linux kill this process and its descendants first when memory runs out."""
     if sys.platform == "linux":
         # Raising it needs no privilege. A `Path` would make each fork copy 40 pages.
         with contextlib.suppress(OSError), open("/proc/self/oom_score_adj", "wb", 0) as score:

@@ -39,8 +39,7 @@ class PrivateMemory(mmap.mmap):
 def private_memory(nbytes: int, *, in_huge_pages: bool = False) -> mmap.mmap:
     """Return zeroed memory whose pages are provided on first use, and which no fork shares.
 
-    A fork gets its own copy, unlike with a default `mmap`. `in_huge_pages` asks Linux for
-    larger pages, which fill faster.
+    `in_huge_pages` asks Linux for larger pages, which fill faster.
     """
     if sys.platform == "win32":
         block = PrivateMemory(-1, nbytes)
@@ -53,10 +52,7 @@ def private_memory(nbytes: int, *, in_huge_pages: bool = False) -> mmap.mmap:
 
 
 def is_unchanged(mapping: mmap.mmap) -> bool:
-    """Return True if this process has certainly not written to a copy-on-write mapping.
-
-    The answer comes from Linux's table of pages, and is False if that cannot be read.
-    """
+    """Return True if this process has certainly not written to a copy-on-write mapping."""
     try:
         import ctypes  # slow to import
 

@@ -98,7 +98,6 @@ def memory_of_arena(arena: Any) -> int | Block:  # noqa: ANN401 - differs betwee
     """Return the descriptor or block in which `multiprocessing` keeps a `RawArray`.
 
     `arena` is the piece of shared memory from which `multiprocessing` has allocated the array.
-    On Windows, the result is a tuple with the memory's name.
     """
     if sys.platform == "win32":
         return arena.name, socket.gethostname(), 0, arena.size

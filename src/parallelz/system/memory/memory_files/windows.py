@@ -26,10 +26,7 @@ _DeviceIoControl = win32.function(
 
 
 def new_memory_file(name: str) -> int:
-    """Return the descriptor of a new temporary file.
-
-    The file is private, its name begins with `name`, and it vanishes with its last handle.
-    """
+    """Return the descriptor of a new temporary file."""
     path = os.path.join(tempfile.gettempdir(), f"{name}-{os.urandom(8).hex()}")
     with open(path, "xb", opener=files.open_fd):  # which makes it private
         fd = os.open(path, os.O_RDWR | os.O_BINARY | os.O_TEMPORARY)
@@ -67,9 +64,7 @@ def appender_of(fd: int) -> int:
 def _ask(fd: int, code: int, data: bytes = b"") -> None:
     """Send a control code that saves disk space, and ignore it if that is not supported.
 
-    `code` is for ``DeviceIoControl``, with `data` as its input. It marks the temporary file
-    `fd` as sparse, or frees a range of it. The file works without either, and only takes more
-    space.
+    `code` and `data` are for ``DeviceIoControl``.
     """
     handle, count = msvcrt.get_osfhandle(fd), ctypes.byref(DWORD())
     _DeviceIoControl(handle, code, data or None, len(data), None, 0, count, None)
