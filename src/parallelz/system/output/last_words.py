@@ -33,10 +33,7 @@ def plain(data: bytes) -> bytes:
 
 
 def last_text(file: int) -> str:
-    """Return the end of the text that the last task of a dead engine has written to a file.
-
-    `file` is the descriptor of the file that captures the engine's stdout or stderr.
-    """
+    """Return the end of the text that the last task of a dead engine has written to a file."""
     start = max(os.fstat(file).st_size - READ_BYTES_MAX, 0)
     data = read_at(file, READ_BYTES_MAX, start)
     return plain(data.rpartition(b"\0")[2]).decode("utf-8", "backslashreplace")
@@ -58,9 +55,7 @@ def quote(texts: Sequence[str], lines_count: int = QUOTED_LINES_COUNT) -> str:
 def quote_of_rank(prefix: str) -> str:
     """Return the last lines that a dead MPI rank has printed, for an error message.
 
-    The rank's output is in the files ``<prefix>.stdout`` and ``<prefix>.stderr``, and the text
-    ends by naming them. If this host cannot read them, it only names them. Return "" if the
-    rank has printed nothing.
+    Return "" if the rank has printed nothing.
     """
     texts = []
     for path in output_paths(prefix):

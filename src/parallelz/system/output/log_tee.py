@@ -24,10 +24,7 @@ class _LogCopy(logging.StreamHandler[TextIO]):
 
 
 def copy_log(path: Path, *names: str) -> None:
-    """Copy the records of these loggers to a file; without a name, those of all loggers.
-
-    If the file cannot be written, this logs a warning, and the process can still run.
-    """
+    """Copy the records of these loggers to a file; without a name, those of all loggers."""
     try:
         path.parent.mkdir(mode=0o700, exist_ok=True)
         file = open(path, "a", encoding="utf-8", opener=open_fd)  # noqa: SIM115
@@ -41,10 +38,7 @@ def copy_log(path: Path, *names: str) -> None:
 
 
 def treat_stderr_as_log() -> None:
-    """Write UTF-8 to the standard error whatever the locale, because it leads to a log file.
-
-    Characters that cannot be encoded are escaped.
-    """
+    """Write UTF-8 to the standard error whatever the locale, because it leads to a log file."""
     if isinstance(sys.stderr, io.TextIOWrapper):
         sys.stderr.reconfigure(encoding="utf-8", errors="backslashreplace")
 

@@ -43,18 +43,14 @@ class ChangingLines:
 
     @property
     def text(self) -> str:
-        """The lines that may still change.
-
-        The lines are not part of its permanent output until `settle` or `finish` returns them.
-        """
+        """The lines that may still change."""
         return "\n".join(map(str.rstrip, self._lines)).rstrip("\n")
 
     @property
     def has_more(self) -> bool:
         """Whether finished lines are waiting, which the next call of `settle` returns.
 
-        The reader of a task's output must then call `settle` again, even if the task prints
-        nothing more.
+        The reader must then call `settle` again, even if the task prints nothing more.
         """
         return self._top > 0
 
