@@ -94,11 +94,7 @@ def _cancel(tasks: Sequence[Task[object]], run: Run, cause: BaseException) -> No
 
 @contextlib.contextmanager
 def _free_loop() -> Iterator[tuple[AbstractEventLoop, Run]]:
-    """Yield an event loop for a task's coroutines, and a function that runs it until stopped.
-
-    That is normally the process's lasting loop. If a loop is running in this thread already, it
-    is a temporary one, which runs in another thread while this one waits.
-    """
+    """Yield a loop for a task's coroutines, and a function that runs it until stopped."""
     import asyncio  # slow, and most engines never need it
 
     if not _is_loop_running():

@@ -60,7 +60,7 @@ def is_on_engine() -> bool:
 def refuse_in_method(what: str) -> None:
     """Raise RuntimeError if an actor's method is running, because it could deadlock.
 
-    `what` names the forbidden action in the message, which says that an actor "cannot" do it.
+    `what` completes the message "... cannot ...".
     """
     if running_methods:
         raise RuntimeError(

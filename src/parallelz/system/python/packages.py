@@ -55,9 +55,8 @@ def _packages_in(folder: str) -> Iterator[tuple[str, str]]:
 def _described_by(folder: str, entry: str) -> tuple[str, str] | None:
     """Return the package name and version that an entry of a `sys.path` folder stands for.
 
-    For example, ``six-1.16.0.dist-info`` gives ``("six", "1.16.0")``. If the name of an
-    ``.egg-info`` has no version, its ``PKG-INFO`` is read. Return None if the entry is not the
-    metadata of a package.
+    For example, ``six-1.16.0.dist-info`` gives ``("six", "1.16.0")``. Return None if the entry
+    is not the metadata of a package.
     """
     if found := _METADATA.fullmatch(entry):
         return found[1], found[2]
@@ -111,8 +110,5 @@ def versions_in(listing: str) -> Mapping[str, str]:
 
 
 def canonical_name(distribution: str) -> str:
-    """Return the name of a distribution as package indexes write it.
-
-    For example, "Foo_Bar" becomes "foo-bar".
-    """
+    """Return the name of a distribution as package indexes write it, such as "foo-bar"."""
     return re.sub(r"[-_.]+", "-", distribution).lower()
