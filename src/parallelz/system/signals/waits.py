@@ -27,10 +27,7 @@ def interruptibly(
 
 
 def join(thread: threading.Thread, timeout_s: float | None = None) -> None:
-    """Wait until a thread has ended, or `timeout_s` has passed.
-
-    Unlike `Thread.join`, this can be interrupted with Ctrl-C on Windows, too.
-    """
+    """Like `Thread.join`, but Ctrl-C can interrupt it on Windows, too."""
 
     def has_ended(wait_s: float | None) -> bool:
         thread.join(wait_s)
