@@ -43,10 +43,7 @@ class LineOrder:
         return any(self._writers)
 
     def warnings(self) -> Iterator[str]:
-        """In the program, yield one warning if several workers have written to a text file.
-
-        It is given only once.
-        """
+        """In the program, yield one warning if several workers have written to a text file."""
         if paths := [each.path for each in self._files if self._writers[each.fd] == _SEVERAL]:
             self._files = []
             others = f" and {len(paths) - 1} more" if paths[1:] else ""

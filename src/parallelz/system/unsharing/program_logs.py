@@ -49,8 +49,7 @@ def share_with_programs(files: Iterable[OpenDescriptor], warn: Callable[[str], o
 def was_appended(file: OpenDescriptor) -> bool:
     """Return whether subprocesses have only appended to a file, which needs no warning.
 
-    Call this in the program. It checks that the file has grown, and ends at the shared
-    position.
+    Call this in the program.
     """
     size = os.fstat(file.fd).st_size
     return _may_be_log(file) and file.position < size == os.lseek(file.fd, 0, os.SEEK_CUR)

@@ -21,8 +21,7 @@ WARNING = (
 class InheritedQueues:
     """Notices data that tasks put into a forked worker's copies of the program's queues.
 
-    Create this when the worker starts, with the program's `objects`, among which it looks for
-    queues.
+    Create this when the worker starts.
     """
 
     def __init__(self, objects: list[object]) -> None:
@@ -33,10 +32,7 @@ class InheritedQueues:
         self._own_ids: set[int] = set()  # of queues that tasks have made or read
 
     def watch_unknown(self) -> None:
-        """Also watch queues of the program that were not found earlier, once they are used.
-
-        This patches the classes of `queue`.
-        """
+        """Also watch queues of the program that were not found earlier, once they are used."""
         for kind in imported("queue.Queue", "queue.LifoQueue", "queue.PriorityQueue"):
             # Subclasses may override these three, so they are looked up for each call.
             for name, note in (

@@ -9,10 +9,7 @@ _windows: list[object] = []  # freeing one would talk to the screen
 
 
 def leave_screen() -> None:
-    """Switch matplotlib's pyplot and its open figures to Agg, which draws without windows.
-
-    It does nothing unless pyplot has an interactive backend.
-    """
+    """Switch matplotlib's pyplot and its open figures to Agg, which draws without windows."""
     if (pyplot := sys.modules.get("matplotlib.pyplot")) is None:
         return
     with contextlib.suppress(AttributeError):  # it has no backend yet, or other private names

@@ -15,10 +15,7 @@ _RESETS = {
 
 
 def kinds() -> tuple[type, ...]:
-    """Return the classes of the pools and event loops that `reset` can repair in a fork.
-
-    Only classes that are imported are returned.
-    """
+    """Return the imported classes of pools and event loops that `reset` can repair."""
     return imported(*_RESETS)
 
 

@@ -25,8 +25,7 @@ HELD_BYTES_MAX = 16 * 2**20  # of one file; a task that writes more is written i
 def plain_files(objects: Iterable[Any]) -> dict[io.FileIO, list[Any]]:
     """Find the open, writable, uncompressed files among these objects.
 
-    Return a dictionary from each raw file to the list of its layers: the text wrapper, the
-    buffer and the raw file itself, as far as they exist.
+    Return the layers of each raw file, the topmost first.
     """
     found: dict[io.FileIO, list[Any]] = {}
     layers = (each for each in objects if type(each) in LAYERS)
