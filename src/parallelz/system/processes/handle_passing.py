@@ -19,7 +19,7 @@ LOCKS_ARE_HANDLES = sys.platform == "win32"
 def new_address() -> str | None:
     """Return an address on this host for a `Listener`; None: it should choose one.
 
-    On Linux, it is a random abstract socket name, which leaves no file behind.
+    On Linux, it is an abstract socket name, which leaves no file behind.
     """
     return f"\0parallelz-{os.urandom(8).hex()}" if sys.platform == "linux" else None
 

@@ -13,10 +13,7 @@ from parallelz.system.processes.process_signals import SIGCONT, SIGSTOP
 
 
 def is_stopped(pid: int) -> bool:
-    """Return whether a signal has stopped a process. A debugger's hold does not count.
-
-    It is always False on Windows.
-    """
+    """Return whether a signal has stopped a process. A debugger's hold does not count."""
     # Terminals on Windows stop nothing.
     return sys.platform != "win32" and state_of(pid) == "stopped"
 
@@ -29,10 +26,7 @@ def stop_families(pids: Collection[int]) -> list[Process]:
 
 
 def resume(stopped: Collection[Process]) -> None:
-    """Send SIGCONT to the processes that `stop_families` has paused.
-
-    Processes that have exited meanwhile are skipped.
-    """
+    """Send SIGCONT to the processes that `stop_families` has paused."""
     send(stopped, SIGCONT)
 
 
@@ -44,10 +38,7 @@ def advice_for_stopped(pid: int) -> str:
 
 
 def write_to_stderr_of(pid: int, text: str) -> None:
-    """Write a message to the stderr of another, stopped process; never wait or fail.
-
-    It does nothing on Windows.
-    """
+    """Write a message to the stderr of another, stopped process; never wait or fail."""
     if sys.platform == "win32":
         return
     with contextlib.suppress(OSError):

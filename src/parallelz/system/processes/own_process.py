@@ -13,8 +13,6 @@ from pathlib import Path
 def lower_priority(niceness: int) -> None:
     """Make this process yield to others on a busy host.
 
-    `niceness` is the amount for `os.nice`.
-
     On Windows the priority stays as it is, because a lower class gets hardly any time on busy
     cores.
     """
@@ -40,10 +38,7 @@ def restart_with(variables: Mapping[str, str]) -> None:
 
 
 def user_name() -> str:
-    """Return the name of this user in the system, because the environment may be wrong.
-
-    In a container without an entry for the user, the result is the numeric id.
-    """
+    """Return the name of this user in the system, because the environment may be wrong."""
     if sys.platform == "win32":
         return os.getlogin()
     else:
@@ -56,10 +51,7 @@ def user_name() -> str:
 
 
 def has_desktop() -> bool:
-    """Return whether a program that this process starts can open a window.
-
-    It cannot on Linux without a display, as in a plain SSH session.
-    """
+    """Return whether a program that this process starts can open a window."""
     display = os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY")
     return sys.platform != "linux" or bool(display)
 

@@ -111,8 +111,7 @@ def is_halted(pid: int) -> bool:
 def is_alive(pid: int, started: str) -> bool:
     """Return whether the process with this pid and this `process_started` time is running.
 
-    If the check itself fails, return True, so that nobody removes the files of a running
-    cluster.
+    If the check itself fails, return True.
     """
     try:
         return bool(started) and process_started(pid) == started
@@ -123,9 +122,7 @@ def is_alive(pid: int, started: str) -> bool:
 def wait_for_end(pid: int, started: str) -> None:
     """Wait until a process has exited; unlike psutil, not until its parent has noticed.
 
-    This also works for a process that is not a child of this one. `started` is its start time
-    from `process_started`. On systems without pidfds, that tells it from a later process with
-    the same pid.
+    This also works for a process that is not a child of this one.
     """
     try:
         if sys.platform == "win32":

@@ -37,10 +37,7 @@ def lead_group() -> None:
 
 
 def own_group() -> int:
-    """Return the id of this process's group, which is the pid of its leader.
-
-    On Windows, it is this process's own pid.
-    """
+    """Return the id of this process's group, which is the pid of its leader."""
     if sys.platform != "win32":
         return os.getpgrp()
     return os.getpid()
@@ -49,8 +46,7 @@ def own_group() -> int:
 def signal_group(leader: int, number: int) -> None:
     """Signal the process group of `leader`, to end the programs that it leaves behind.
 
-    It is no error if the group is gone. On Windows this does nothing, because these programs
-    end with their leader.
+    On Windows this does nothing, because these programs end with their leader.
     """
     if sys.platform != "win32":
         # Already gone, or (macOS) only zombies are left.

@@ -56,14 +56,8 @@ _wake: Callable[[], object] | None = None
 def receive_signals(deliver: Callable[[int], object] = signal_self) -> None:
     """Let `send_signal` reach the handlers of this process.
 
-    Windows has no signals between processes, so this starts a thread there that listens for
-    emulated ones. On other systems it does nothing.
-
-    Parameters
-    ----------
-    deliver
-        Where the system does not run handlers itself, a thread calls this with each signal.
-        That of the latest call counts.
+    Where the system does not run handlers itself, a thread calls `deliver` with each signal.
+    That of the latest call counts.
     """
     global _deliver
     if sys.platform == "win32":

@@ -178,10 +178,7 @@ class Handle:
 
 
 def _event_of(pid: int, what: int | str) -> int:
-    """Create or open the Windows event that stands for the signal `what` to a process.
-
-    Return the event's handle.
-    """
+    """Return a handle of the event that stands for the signal `what` to a process."""
     with Handle(pid) as process:
         return _checked(_create_event(None, 0, 0, process.event_name(what)))
 
