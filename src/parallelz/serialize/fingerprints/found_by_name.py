@@ -48,9 +48,7 @@ def digests_in(module: str, words: Set[str]) -> dict[str, bytes]:
 def states_of_modules(data: Mapping[str, Mapping[str, bytes]]) -> dict[str, bytes]:
     """Return digests of the source and the variables of the user's modules, by label.
 
-    `data` has the digests of the variables that the script may have set, by module and name.
-
-    A label is like "the module config".
+    `data` is what `settable_data` returns.
     """
     sources = user_modules.current().sources
     return {

@@ -185,7 +185,7 @@ class Surroundings:
     def inode(self, name: str) -> int:
         """Return a number that is equal on hosts that share a file, or a pattern's folder.
 
-        It is the inode number, or 0 if the file is missing.
+        It is 0 if the file is missing.
         """
         status = self.status(name) or self.status(root_of(name))
         return 0 if status is None else status.st_ino
@@ -333,11 +333,7 @@ class Surroundings:
         return None
 
     def _stamp_of(self, name: str, status: os.stat_result) -> tuple[bytes, int]:
-        """Return a file's inode, size and times as bytes, and the time of its last change.
-
-        The time, in nanoseconds, tells whether the change is so recent that another write could
-        leave these bytes the same.
-        """
+        """Return a file's inode, size and times as bytes, and the time of its last change."""
         changed_ns = time_of_change(self.path(name), status)
         inode = (status.st_ino ^ (status.st_ino >> 64)) % 2**64  # ReFS has 128 bits
         return _STAMP.pack(inode, status.st_size, status.st_mtime_ns, changed_ns), changed_ns
