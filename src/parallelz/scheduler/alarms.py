@@ -61,10 +61,7 @@ class Alarms:
         return None
 
     def pop_due(self, now_s: float) -> tuple[TaskId, Alarm] | None:
-        """Remove the earliest timer that has expired, and return its task id and its kind.
-
-        Return None if none has expired by `now_s`.
-        """
+        """Remove the earliest timer that has expired, and return its task id and its kind."""
         if (due_s := self.next_s()) is None or due_s > now_s:
             return None
         _, task_id = heapq.heappop(self._heap)

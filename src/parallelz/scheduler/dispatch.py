@@ -48,8 +48,7 @@ class Dispatcher:
     def _place_planned(self, choices: Iterable[tuple[Batch, Engine]]) -> bool:
         """Place the first task of each batch on its engine; return whether there was any.
 
-        `choices` comes from the planner, which chooses engines for tasks with special needs,
-        such as reserved cores or memory. These tasks bypass the order of their queue.
+        These tasks bypass the order of their queue.
         """
         has_placed = False
         for batch, engine in choices:
@@ -149,12 +148,7 @@ class Dispatcher:
                     queue.push(sibling, first=True)
 
     def _move(self, batch: Batch, site: str) -> None:
-        """Move a ready batch to the queue for the engines of the host with the id `site`.
-
-        That host becomes the batch's *home*, where it should preferably run, for example
-        because its results will be combined with others there. This avoids transfers of large
-        values.
-        """
+        """Move a ready batch to the queue for the engines of the host with the id `site`."""
         before, batch.home = self._roster.lane_of(batch), site
         self._requeue(batch, before)
 
@@ -164,9 +158,7 @@ class Dispatcher:
     def _fill_next_lane(self) -> None:
         """Place tasks from the queue whose turn it is, when several queues have ready tasks.
 
-        The highest priority goes first, then the client that has used the least engine time,
-        and tasks that can run anywhere go last. A queue that can place nothing now is skipped
-        until it is woken again.
+        A queue that can place nothing now is skipped until it is woken again.
         """
         best: tuple[Lane, Batch, Engine] | None = None
         best_rank = (0, 0.0, False)

@@ -80,8 +80,7 @@ class EndedTasks:
     def is_new(self, number: int) -> bool:
         """Whether no task with this number or a higher one has arrived or ended.
 
-        Such a submission cannot be a repetition after a broken connection, so the scheduler can
-        skip the search for a duplicate. False only means that it has to search.
+        Such a submission cannot be a repetition. False does not mean that it is one.
         """
         return number >= self._arrived_end and number >= self._end
 

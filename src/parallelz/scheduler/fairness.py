@@ -137,8 +137,7 @@ class FairQueue:
     def head(self) -> Batch | None:
         """Return the batch that should get an engine next, without removing it.
 
-        Among the tasks with the highest priority, it is the first batch of the client that has
-        used the least engine time. Return None if the queue is empty.
+        Return None if the queue is empty.
         """
         if not self.count:
             return None
@@ -214,8 +213,7 @@ class FairQueue:
     def first_of(self, session_id: SessionId) -> Batch | None:
         """Return the batch of one client that is next in this queue; None if it has none.
 
-        It is the first at the client's highest priority, and stays in the queue. Unlike `head`,
-        this ignores whose turn it is.
+        It stays in the queue. Unlike `head`, this ignores whose turn it is.
         """
         for priority in reversed(self._priorities):
             line = self._levels[priority].lines.get(session_id)

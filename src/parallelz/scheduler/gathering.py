@@ -49,11 +49,7 @@ class Gathering:
         self._moving: dict[str, tuple[Site, Site, Batch]] = {}  # origin and target, by key
 
     def add(self, value: Value) -> None:
-        """Note a large result that has stayed on its host, and that another task needs.
-
-        If that task has many scattered inputs, the result is queued for the host where they
-        meet.
-        """
+        """Note a large result that has stayed on its host, and that another task needs."""
         task_ids = self._wanted[value.task_id]
         task = self._tasks.find(next(iter(task_ids))) if len(task_ids) == 1 else None
         if task is None or task.state is not WAITING or (options := task.options) is None:
@@ -120,12 +116,7 @@ class Gathering:
                 del self._queues[site]
 
     def _is_due(self, value: Value, task: Batch, site: Site) -> bool:
-        """Return whether it still makes sense to move an input to the host `site` early.
-
-        That is so if `task` is the only one that needs `value`, and either still waits for
-        other inputs or is queued for that host. Both may have changed since the transfer was
-        planned.
-        """
+        """Return whether it still makes sense to move an input to the host `site` early."""
         is_expected = task.state is WAITING or (task.state is READY and task.home == site.id)
         return is_expected and len(self._wanted.get(value.task_id, ())) == 1
 
@@ -147,9 +138,6 @@ class Gathering:
 
 
 def _main_site(nbytes: Counter[str]) -> str:
-    """Return the id of the host that has most of a task's input bytes; "" if none has.
-
-    `nbytes` has the number of bytes on each host, and "most" means more than `SCATTERED_SHARE`.
-    """
+    """Return the id of the host that has most of a task's input bytes; "" if none has."""
     ((site_id, most_bytes),) = nbytes.most_common(1)
     return site_id if most_bytes > SCATTERED_SHARE * nbytes.total() else ""

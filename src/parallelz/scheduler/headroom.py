@@ -73,8 +73,7 @@ class Headroom:
     def refresh(self, host: Host, now_s: float) -> None:
         """Request a measurement of a host's free memory if the last one is too old.
 
-        The request is only queued for `take_requests`, and none is made for a host that cannot
-        be measured.
+        The request is only queued for `take_requests`.
         """
         if host.is_measurable and now_s >= _expiry_s(host):
             self._ask(host, now_s)

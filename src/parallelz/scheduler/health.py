@@ -101,8 +101,7 @@ class Health:
     ) -> None:
         """Record that an attempt at a task has failed on an engine, with the text `error`.
 
-        The failure is added to the task, so that its retry goes elsewhere. It is also counted
-        for the engine and its host, under the key `function`.
+        The failure is added to the task, so that its retry goes elsewhere.
         """
         records = self.by_function.get(function)
         if records is None:
@@ -136,8 +135,7 @@ class Health:
     ) -> list[Warn]:
         """Record that tasks have succeeded, which blames the engines on which they had failed.
 
-        Return a warning for each engine or host that is now set aside, which means that it gets
-        no tasks of this function for a while.
+        Return a warning for each engine or host that is now set aside.
         """
         records = self.by_function.get(function)
         if records is None:
@@ -165,12 +163,7 @@ class Health:
         return warnings
 
     def _settle(self, records: Records, task: Batch) -> None:
-        """Stop counting a task's first failure as pending, because its retry has ended.
-
-        An engine is paused for a function while several of its failures await their retries.
-        This lifts that pause when few enough are left, unless the engine has been set aside as
-        faulty. `records` has the failures of the task's function.
-        """
+        """Stop counting a task's first failure as pending, because its retry has ended."""
         if len(task.failures) != 1:
             return
         record = records.by_place.get(task.failures[0].engine_id)
@@ -209,8 +202,7 @@ class Health:
     def paused(self, now_s: float) -> dict[str, dict[EngineOrHost, Record]]:
         """Return the engines and hosts that get no tasks of a function now, by function.
 
-        They are paused because the function keeps failing there. This also sets `due_s` to the
-        time when the first of these pauses ends.
+        This also sets `due_s` to the time when the first of these pauses ends.
         """
         found: dict[str, dict[EngineOrHost, Record]] = {}
         self.due_s = math.inf

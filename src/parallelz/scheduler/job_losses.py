@@ -30,11 +30,7 @@ def repetition_notice(loss: str) -> str:
 
 
 def repetitions_note(count: int) -> str:
-    """Return a line for a task's error that says how often it was already repeated.
-
-    `count` is how many times the task has run again because its host or batch job was lost (see
-    `host_retries`).
-    """
+    """Return a line for a task's error that says how often it was already repeated."""
     if not count:
         return ""
     return f"\nThe item was already repeated {counted(count, 'time')} for a lost host or job"

@@ -98,8 +98,7 @@ class LiveTasks:
     def of(self, session_id: SessionId) -> list[Batch]:
         """Return the unfinished tasks of one client as batches, sorted by task number.
 
-        The list is a copy, so the caller may end or split batches meanwhile, as when a client
-        aborts all of its tasks.
+        The list is a copy, so the caller may end or split batches meanwhile.
         """
         client = self._clients.get(session_id)
         return [] if client is None else [batch for _, batch in sorted(client.batches.items())]
@@ -137,8 +136,7 @@ class LiveTasks:
     def find(self, task_id: TaskId) -> Batch | None:
         """Return the batch that contains a task; None if the task has ended or is unknown.
 
-        Messages name single tasks by id, but the scheduler keeps their state in batches of
-        consecutive tasks. So the result may contain other tasks, too; `alone` splits them off.
+        The result may contain other tasks, too; `alone` splits them off.
         """
         parsed = parse_task_id(task_id)
         return None if parsed is None else self.at(*parsed)
@@ -165,10 +163,7 @@ class LiveTasks:
     # -- splitting -------------------------------------------------------------------------
 
     def split(self, batch: Batch, count: int) -> Batch:
-        """Split a batch behind its first `count` tasks; return the batch of the others.
-
-        `batch` keeps the first tasks, and both parts can be found by task id.
-        """
+        """Split a batch behind its first `count` tasks; return the batch of the others."""
         rest = batch.split(count)
         self._clients[batch.session_id].add(rest)
         return rest

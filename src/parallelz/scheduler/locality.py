@@ -59,10 +59,7 @@ class Locality:
         return is_free and is_large and engine.id in self._roster.lane_of(sibling).engines
 
     def _is_full(self, engine: Engine, task: Batch) -> bool:
-        """Return whether an engine's host lacks room for the result of a task with `keep`.
-
-        The size is estimated from the function's latest such result.
-        """
+        """Return whether an engine's host lacks room for the result of a task with `keep`."""
         site = self._locations.sites.get(engine.site)
         if site is None or task.options is None or not task.options.keep:
             return False

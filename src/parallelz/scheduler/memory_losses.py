@@ -48,8 +48,7 @@ class MemoryLosses:
         """Learn from a finished task whether its function needs too much memory.
 
         If a program that the task started was killed for lack of memory, that counts like a
-        kill of the task. After a success, its peak memory is noted, to recommend a value for
-        `memory`.
+        kill of the task.
         """
         outputs = event.outputs
         if outputs is not None and outputs.killed_bytes:

@@ -48,8 +48,7 @@ class Tally:
     def begin(self, now_s: float) -> None:
         """Start the clock of this progress bar, because a task has reached an engine.
 
-        The elapsed time and the rate leave out how long the first task was queued. For a map,
-        this also starts the clock of its function.
+        The elapsed time and the rate leave out how long the first task was queued.
         """
         if self.began_s is None:
             self.began_s = now_s
@@ -145,8 +144,7 @@ class Tallies:
     def finish(self, tally: Tally, status: str, count: int, now_s: float) -> None:
         """Advance the progress bar `tally` by `count` tasks that have ended with `status`.
 
-        `tally` is what `add` returned for them. The bar of a map also advances that of its
-        function. After its last task, a bar is listed among the finished ones.
+        `tally` is what `add` returned for them.
         """
         tally.left_count -= count
         tally.ended[status] = tally.ended.get(status, 0) + count

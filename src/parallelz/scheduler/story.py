@@ -210,10 +210,7 @@ def _why_waiting(scheduler: Scheduler, task: Batch, now_s: float) -> str:
 
 
 def _standing(scheduler: Scheduler, task_id: TaskId, now_s: float) -> str:
-    """Return a phrase that names a task and its state, such as "load (...), which is queued".
-
-    If the task is unknown here, the phrase says that the history is asked how it ended.
-    """
+    """Return a task's name and state as a phrase, such as "load (...), which is queued"."""
     batch = scheduler.tasks.find(task_id)
     if batch is None:
         return f"the history to tell how {task_id} ended"
@@ -227,8 +224,7 @@ def _standing(scheduler: Scheduler, task_id: TaskId, now_s: float) -> str:
 def _why_ready(scheduler: Scheduler, batch: Batch, before_count: int, now_s: float) -> str:
     """Return a clause that tells a user why a queued task has not reached an engine yet.
 
-    For example, it says that all engines are busy, how many tasks are ahead, and when the task
-    should start. The task is in `batch`, behind `before_count` others of that batch.
+    The task is in `batch`, behind `before_count` others of that batch.
     """
     roster = scheduler.roster
     if not roster.engines:
