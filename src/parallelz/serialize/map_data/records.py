@@ -36,8 +36,7 @@ def fields_of(value: Any) -> Iterable[object]:  # noqa: ANN401 - any object
 def is_container(kind: type) -> bool:
     """Return whether a class is tuple, list, dict or a named tuple.
 
-    A map looks inside these for data that its items share, because it can rebuild them from
-    their values alone. Other subclasses do not count, since they may have further state.
+    These can be rebuilt from their values alone. Other subclasses may have further state.
     """
     is_named = kind.__base__ is tuple and hasattr(kind, "_fields") and not kind.__dictoffset__
     return is_named or kind in (tuple, list, dict)
@@ -103,8 +102,7 @@ class FieldReader:
     def holder_of(self, value: Any) -> Holder | None:  # noqa: ANN401 - any object
         """Split a small container, `partial` or ordinary object into its class and values.
 
-        For ``Job(grid, seed)``, the `Holder` has the class `Job` and the fields ``[grid,
-        seed]``. Return None for an object that is too long, or has its own way of pickling.
+        Return None for an object that is too long, or has its own way of pickling.
         """
         kind = type(value)
         if kind is partial and not vars(value):
@@ -125,10 +123,8 @@ class FieldReader:
     def held_by(self, value: object, is_whole: Callable[[object], bool]) -> Iterator[object]:
         """Yield the objects inside a task's argument, to find data that many items share.
 
-        The search is breadth-first, and stops after `LENGTH_MAX` objects, counting `value`. It
-        enters ordinary objects, partials and small containers, except those for which
-        `is_whole` returns True: the caller does not want these taken apart. If `value` itself
-        is a tuple, list or dict, nothing is yielded; the caller must unpack it.
+        Objects for which `is_whole` returns True are not entered. If `value` itself is a tuple,
+        list or dict, nothing is yielded; the caller must unpack it.
         """
         waiting = [] if type(value) in (tuple, list, dict) else [value]
         for each in islice(waiting, LENGTH_MAX):  # it grows meanwhile

@@ -19,12 +19,7 @@ SAMPLE_COUNT_MAX = 16
 
 
 def sample_count(count: int) -> int:
-    """Return how many of a map's `count` items to sample when looking for repeated data.
-
-    The sample is pickled to estimate whether each item carries the same large data, which the
-    user is then told. To keep that cheap, it has an eighth of the items, but at least 3 if
-    there are so many, and at most `SAMPLE_COUNT_MAX`.
-    """
+    """Return how many of a map's `count` items to sample when looking for repeated data."""
     return min(count, SAMPLE_COUNT_MAX, max(count // 8, 3))
 
 
@@ -68,8 +63,7 @@ def _added_bytes(values: Sequence[object]) -> list[int]:
 def notice_of(nbytes: int, count: int, *, copies: bool) -> str:
     """Return a notice that each of a map's `count` items repeats `nbytes` of shared data.
 
-    Return "" if the total is small. If `copies` is true, the notice also suggests
-    ``copy=False``.
+    Return "" if the total is small.
     """
     if nbytes * count <= BYTES_MAX:
         return ""
