@@ -64,10 +64,7 @@ def annotations_of(owner: Any) -> Mapping[str, object]:  # noqa: ANN401 - a func
 
 
 def are_read_by(words: Set[str]) -> bool:
-    """Return whether code that uses the names in `words` may read type annotations.
-
-    An example is code that calls `get_type_hints`.
-    """
+    """Return whether code that uses the names in `words` may read type annotations."""
     return bool(words & _READERS or ("signature" in words and words & _IN_SIGNATURES))
 
 
@@ -94,19 +91,15 @@ def types_named_by(owner: FunctionType | type) -> Iterator[tuple[dict[str, Any],
 
 
 def is_annotate(value: object) -> bool:
-    """Return whether this is an ``__annotate__`` function, which Python 3.14 generates.
-
-    It computes annotations on demand, and refers to the whole script or class. So it is not
-    pickled like other functions: its result is sent instead.
-    """
+    """Return whether this is an ``__annotate__`` function, which Python 3.14 generates."""
     return ARE_LAZY and type(value) is FunctionType and is_annotation(value.__code__)
 
 
 class Annotate:
     """A callable that returns the annotations which came with a pickled function.
 
-    Python 3.14 computes annotations on demand, with a function ``__annotate__`` that is not
-    sent. This takes its place on the receiving side, where `functools.wraps` can copy it.
+    It takes the place of ``__annotate__`` on the receiving side, where `functools.wraps` can
+    copy it.
     """
 
     def __init__(self, annotations: Mapping[str, object] | None = None) -> None:
@@ -115,8 +108,7 @@ class Annotate:
     def __call__(self, form: int, /) -> dict[str, object]:
         """Return the annotations that came with an unpickled function, by parameter name.
 
-        `form` is a value of `annotationlib.Format`: for ``STRING`` they are converted to text,
-        and otherwise returned as they are.
+        `form` is a value of `annotationlib.Format`.
         """
         named = self.annotations.items()
         return {name: as_text(each) if form == _STRING else each for name, each in named}
@@ -131,10 +123,7 @@ def set_annotations(function: Any, annotations: Mapping[str, object]) -> None:  
 
 
 def as_text(annotation: object) -> str:
-    """Return a type annotation as a string, as one would write it in quotes.
-
-    For example, the class `int` gives "int", and a `ForwardRef` gives its text.
-    """
+    """Return a type annotation as a string, as one would write it in quotes."""
     if type(annotation) is str:
         return annotation
     if type(annotation) is ForwardRef:

@@ -74,8 +74,7 @@ def _last_line(code: CodeType) -> int:
 def show_source(filename: str, first: int, text: str) -> None:
     """Make tracebacks show the source that came with an unpickled function.
 
-    `text` is put into `linecache` as the lines of `filename` from number `first` on. The engine
-    may lack that file, or have another one with this name.
+    The engine may lack that file, or have another one with this name.
     """
     if not text:
         return

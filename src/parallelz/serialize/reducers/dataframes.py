@@ -38,12 +38,7 @@ def reducers_of_dataframes() -> dict[type, Callable[[Pandas], object]]:
 
 
 def reduce_table(data: Pandas) -> object:
-    """Return a reduce value for pickle that rebuilds a DataFrame or Series.
-
-    A table that is one block of numbers is usually sent as that array and its axes, because
-    pandas' own pickle of a small table takes as long as a typical task. Any other table uses
-    pandas' own.
-    """
+    """Return a reduce value for pickle that rebuilds a DataFrame or Series."""
     return _simplest(data) or data.__reduce_ex__(5)
 
 

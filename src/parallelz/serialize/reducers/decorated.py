@@ -81,8 +81,7 @@ def _set_cached(cached: Any, values: tuple[Any, ...]) -> None:  # noqa: ANN401 -
 def reduce_compiled(ufunc: Any) -> Reduced:  # noqa: ANN401 - of numba
     """Return a reduce value for a numba ufunc that lets the receiver reuse its compilation.
 
-    With numba's own pickle, an engine would compile the ufunc each time that it arrives. Here
-    the engine caches the result by the bytes of that pickle.
+    With numba's own pickle, an engine would compile the ufunc each time that it arrives.
     """
     return (_compiled, (cloudpickle.dumps(ufunc.__reduce__()),))
 
@@ -94,11 +93,7 @@ def _compiled(pickled: bytes) -> object:
 
 
 def is_dispatcher(function: FunctionType) -> bool:
-    """Return whether a function was created by `functools.singledispatch`.
-
-    Such a function cannot be pickled like others, and its code says nothing about what it does.
-    So it is sent, and identified for the cache, by its registered implementations.
-    """
+    """Return whether a function was created by `functools.singledispatch`."""
     return function.__code__ is _DISPATCHER_CODE
 
 
@@ -129,10 +124,7 @@ def _set_dispatcher(dispatcher: Any, values: tuple[Any, ...]) -> None:  # noqa: 
 
 
 def reduce_dispatching_method(method: Any) -> Reduced:  # noqa: ANN401 - `singledispatchmethod`
-    """Return a reduce value for a `singledispatchmethod`, without its cache (Python 3.13).
-
-    That cache cannot be pickled, so a class with such a method could not be sent.
-    """
+    """Return a reduce value for a `singledispatchmethod`, without its cache (Python 3.13)."""
     return (_dispatching_method, (method.func, method.dispatcher))
 
 
@@ -145,8 +137,7 @@ def _dispatching_method(function: Callable[..., Any], dispatcher: Any) -> object
 def reduce_cached_property(cached: functools.cached_property[Any]) -> Reduced:
     """Return a reduce value that rebuilds a `functools.cached_property` from its function.
 
-    Before Python 3.12, it holds a lock, which cannot be pickled. That is left out, so that a
-    class with such a property can be sent to engines.
+    Before Python 3.12, it holds a lock, which cannot be pickled.
     """
     state = {
         name: value for name, value in vars(cached).items() if name not in ("func", "lock")

@@ -46,9 +46,5 @@ def _import_submodules(prefix: str, words: Set[str]) -> None:
 
 
 def reduce_lazy_import(placeholder: Any) -> tuple[object, ...]:  # noqa: ANN401 - see `LAZY_IMPORTS`
-    """Return a reduce value that sends the imported object in place of a lazy import.
-
-    Python 3.15's ``lazy import`` binds a placeholder, which cannot be pickled. So this performs
-    the import, and raises its error if it fails.
-    """
+    """Return a reduce value that sends the imported object in place of a lazy import."""
     return (operator.getitem, ((placeholder.resolve(),), 0))

@@ -36,8 +36,8 @@ def by_file(bytes_min: float) -> Iterator[None]:
 def reduce_by_file(array: Any, *, is_bare: bool) -> tuple[object, ...] | None:  # noqa: ANN401 - of numpy
     """Return a reduce value that sends a read-only memmap as its place in its file.
 
-    With `is_bare`, the array arrives read-only. Return None if the array has no such file, or
-    if no `by_file` block allows this for its size.
+    Return None if the array has no such file, or if no `by_file` block allows this for its
+    size.
     """
     place = _place_of(array) if array.nbytes >= _bytes_min.get() else None
     return place and (_map_numpy_array, (*place, is_bare))

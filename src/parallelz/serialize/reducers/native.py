@@ -73,9 +73,7 @@ def _c_integer(name: str, value: int, attributes: dict[str, object]) -> object:
 def structure_types() -> list[type]:
     """Return the structures and unions of `ctypes` that can be pickled by name.
 
-    These are all subclasses that exist now, except those defined inside functions. pickle's
-    dispatch table needs each exact type, so that `reduce_structure` can check the layout on the
-    receiver.
+    pickle's dispatch table needs each exact type.
     """
     ctypes: Any = sys.modules.get("ctypes")
     if not hasattr(ctypes, "Structure"):
@@ -91,8 +89,7 @@ def reduce_structure(structure: object) -> object:
     """Return a reduce value for a `ctypes` structure, which checks the receiver's layout.
 
     A structure is pickled as raw bytes, but fields such as `c_long` differ in size between
-    systems. So the receiver raises SerializationError if its sizes or offsets differ, instead
-    of reading wrong values. For one in shared memory, it attaches to the original.
+    systems.
     """
     if is_handle(structure):
         return reduce_handle(structure)

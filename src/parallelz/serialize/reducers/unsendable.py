@@ -61,10 +61,7 @@ def reduce_unsendable(obj: object) -> tuple[object, ...]:
 
 
 def reduce_unsendable_method(method: Any) -> tuple[object, ...] | None:  # noqa: ANN401 - bound
-    """Return the reduce tuple of a placeholder for a client's or view's method, or None.
-
-    None means that the method belongs to another kind of object.
-    """
+    """Return the reduce tuple of a placeholder for a client's or view's method, or None."""
     kind = type(method.__self__)
     return (LeftBehind, (f"{kind.__name__}.{method.__name__}",)) if kind in kinds else None
 
