@@ -73,10 +73,7 @@ class _SharedPart(DefinedFunction):
 def with_steps_of(
     stored: Definition, definition: Definition, *, only_pools: bool
 ) -> Definition:
-    """Return `definition` with the initializers and persistent pushes of a stored function.
-
-    With `only_pools`, only those of pools are taken.
-    """
+    """Return `definition` with the initializers and persistent pushes of a stored function."""
     for wrapper in reversed([*_wrappers_of(stored)]):
         if isinstance(wrapper, WithSteps) and (POOL_MARK in wrapper.client or not only_pools):
             pickled = payload.dump(wrapper._replace(function=nested(definition.payload)))
@@ -85,10 +82,7 @@ def with_steps_of(
 
 
 def steps_of_others(stored: Definition, client: str) -> Iterator[str]:
-    """Yield the titles of a stored function's initializers and pushes from other clients.
-
-    Those of the pools of `client` do not count as from others.
-    """
+    """Yield the titles of a stored function's initializers and pushes from other clients."""
     for wrapper in _wrappers_of(stored):
         if isinstance(wrapper, WithSteps) and wrapper.client.partition(POOL_MARK)[0] != client:
             yield from (step.title for step in wrapper.steps)

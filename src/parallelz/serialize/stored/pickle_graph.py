@@ -49,10 +49,7 @@ class Node:
 
     @property
     def items(self) -> list[Node]:
-        """The nodes of the items of a pickled tuple, list or set, or of a dictionary's keys.
-
-        That includes items that later instructions add.
-        """
+        """The nodes of the items of a pickled tuple, list or set, or of a dictionary's keys."""
         return self._contents()[:: 2 if self.opcode == "EMPTY_DICT" else 1]
 
     @property
@@ -179,10 +176,6 @@ def _instructions(pickled: bytes) -> Iterator[tuple[pickletools.OpcodeInfo, Node
 
 
 def _sets_state(node: Node, target: Node) -> bool:
-    """Return whether a pickle instruction ends a call of ``setter(target, state)``.
-
-    A pickle sets an object's state in that way, and then pops the call's result. The parser
-    must attach such a call to `target`, or the state would be missing from the graph.
-    """
+    """Return whether a pickle instruction ends a call of ``setter(target, state)``."""
     arguments = node.operands[0].call[1] if node.opcode == "POP" else ()
     return len(arguments) == 2 and arguments[0] is target
