@@ -67,10 +67,7 @@ def await_at_end(result: CallResult) -> None:
 
 
 def _await_calls() -> None:
-    """Wait for the actor calls that the ending task has made; raise the first unread error.
-
-    A cancelled task does not wait.
-    """
+    """Wait for the actor calls that the ending task has made; raise the first unread error."""
     calls = _calls.pop(lenders[0].running_id, ()) if _calls else ()
     if not calls or isinstance(sys.exception(), KeyboardInterrupt):  # a cancelled task must end
         return

@@ -41,11 +41,7 @@ class OwnActors:
         atexit.register(_close_all)
 
     def add(self, caller: Caller) -> None:
-        """Register a new actor, so that it is closed when its client closes.
-
-        Also forget the actors that are closed already, so that the record does not grow for
-        ever.
-        """
+        """Register a new actor, so that it is closed when its client closes."""
         for actor_id, each in list(self.callers.items()):
             if each.closing is not None and each.closing.ready():
                 self.callers.pop(actor_id, None)
