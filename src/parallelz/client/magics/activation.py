@@ -21,8 +21,7 @@ FindClients = Callable[[], Sequence[Any]]
 def activate(view: DirectView, suffix: str) -> None:
     """Make IPython's magics, such as ``%px``, run code on the engines of `view`.
 
-    `suffix` is appended to their names, so that several views can have their own: "_gpu" gives
-    ``%px_gpu``. Outside IPython, this only warns.
+    `suffix` is appended to their names: "_gpu" gives ``%px_gpu``.
     """
     shell = running_shell()
     if shell is None:
@@ -36,11 +35,7 @@ def activate(view: DirectView, suffix: str) -> None:
 
 
 def activate_for_first(find_clients: FindClients) -> None:
-    """Register ``%px`` and the other magics in IPython, unless it has a ``%px`` already.
-
-    They use one of the open clients that `find_clients` returns, as `load` describes. Outside
-    IPython, this does nothing.
-    """
+    """Register ``%px`` and the other magics in IPython, unless it has a ``%px`` already."""
     shell = running_shell()
     if shell is not None and "px" not in shell.magics_manager.magics["line"]:
         load(shell, find_clients)
@@ -58,9 +53,7 @@ def load(shell: Shell, find_clients: FindClients) -> None:
 def register(shell: Shell, find_view: Callable[[], DirectView], suffix: str) -> None:
     """Add ``%px`` and the other magics to an IPython shell, with `suffix` on their names.
 
-    Each call of a magic runs on the view that `find_view` returns at that time. This also
-    enables Tab completion of the engines' names, and tracebacks without the frames of
-    parallelz.
+    Each call of a magic runs on the view that `find_view` returns at that time.
     """
     from parallelz.client.magics.completion import complete_keys
     from parallelz.client.magics.error_display import show_users_lines

@@ -63,11 +63,7 @@ class HeldText:
 
 
 def _common_lines(texts: Sequence[str]) -> str:
-    """Return the complete lines with which all `texts` begin, or "" if the texts diverge.
-
-    Each text is the buffered output of one task, and some may be further ahead. Lines that
-    every engine has printed can be shown at once, as a single copy.
-    """
+    """Return the complete lines with which all `texts` begin, or "" if the texts diverge."""
     longest, shortest = max(texts, key=len), min(texts, key=len)
     if not all(map(longest.startswith, texts)):
         return ""
@@ -147,10 +143,7 @@ class CellOutput(ABC):
 
     @abstractmethod
     def end(self) -> None:
-        """Finish the live display of a ``%%px`` cell, and remove its progress bar.
-
-        The engines' output stays visible.
-        """
+        """Finish the live display of a ``%%px`` cell, and remove its progress bar."""
 
     def _engines(self, numbers: Iterable[int]) -> str:
         return ranges_text(self._engine_ids[number] for number in numbers)
@@ -248,8 +241,7 @@ def _end_of(text: str, length_max: int | None) -> str:
 def _bar_text(done: int, total: int, elapsed_s: float) -> str:
     """Return the terminal's progress bar for a ``%%px`` cell, as one line of text.
 
-    It says that `done` of `total` engines have finished. `elapsed_s` is cut to whole seconds,
-    so that time alone changes the line at most once per second.
+    `elapsed_s` is cut to whole seconds, so that time alone changes the line only once a second.
     """
     from tqdm import tqdm
 

@@ -59,8 +59,6 @@ _PARTS = re.compile(
 class AutoPx:
     """Turns cells into calls of ``%%px``, except those that control the magics or IPython.
 
-    ``%autopx`` uses it to send every cell to the engines.
-
     Attributes
     ----------
     has_side_effects
@@ -76,11 +74,7 @@ class AutoPx:
         self.is_paused = False
 
     def __call__(self, lines: list[str]) -> list[str]:
-        """Rewrite a cell's lines into a call of ``%%px``, so that it runs on the engines.
-
-        IPython calls this for each cell while ``%autopx`` is on. Cells that must run locally
-        are returned unchanged.
-        """
+        """Rewrite a cell's lines into a call of ``%%px``, so that it runs on the engines."""
         cell = "".join(lines)
         if self.is_paused or not cell.strip() or _STAYS_HERE.match(cell.lstrip()):
             return lines
@@ -109,9 +103,8 @@ class ParallelMagics:
     def register(self) -> None:
         """Make ``%px``, ``%%px`` and the related magics available in the IPython shell.
 
-        Their names end with this object's suffix. They replace earlier magics with the same
-        names, so activating another view redirects them. This also enables Tab completion from
-        the engines.
+        They replace earlier magics with the same names, so activating another view redirects
+        them.
         """
         suffix = self._suffix
         names = {
@@ -130,11 +123,7 @@ class ParallelMagics:
         complete_on_engines(self._shell, f"px{suffix}", self._view, self._is_automatic)
 
     def _view(self) -> DirectView:
-        """Return a view of the engines on which ``%px`` would run code now.
-
-        That is the view of these magics, with the targets from ``%pxconfig`` if the user has
-        set any. Tab completion asks its first engine for names.
-        """
+        """Return a view of the engines on which ``%px`` would run code now."""
         return self._find_view()._at(self._options.targets)
 
     def _parsed(self, parser: MagicArgumentParser, line: str) -> Namespace:
@@ -181,8 +170,7 @@ class ParallelMagics:
     def _run(self, code: str, options: CellOptions) -> AsyncResult | None:
         """Run the code of a ``%px`` line or ``%%px`` cell on the engines that `options` names.
 
-        If the call blocks, wait, show the output and errors, and return None. Otherwise return
-        the AsyncResult. In both cases, the result is remembered for ``%pxresult``.
+        Return None if the call blocks.
         """
         try:
             view = self._find_view()._at(options.targets)
@@ -327,10 +315,7 @@ def expanded(code: str, names: Mapping[str, object]) -> str:
 def _refers_to_names(source: str) -> bool:
     """Return whether the text between two braces is an expression that uses variables.
 
-    It is True for ``x + 1``, and False for ``1`` or for ``a, b``, which is a set's content.
-
-    ``%px`` replaces such an expression by its local value. It leaves other braces alone,
-    because they may be a set or a dictionary in the code for the engines.
+    ``a, b`` does not count, because it is the content of a set.
     """
     try:
         expression = ast.parse(source.strip(), mode="eval").body
