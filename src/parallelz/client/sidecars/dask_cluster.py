@@ -130,8 +130,7 @@ def _close(client: DaskClient) -> None:
 def _security(scheduler_args: Mapping[str, object]) -> object:
     """Return new temporary TLS keys for the connections of a dask cluster.
 
-    If the user's `scheduler_args` have "security" or "protocol", return their "security"
-    instead, or None. Raise ImportError with advice if a package is missing.
+    If `scheduler_args` have "security" or "protocol", the user's choice applies instead.
     """
     try:
         from distributed import Security

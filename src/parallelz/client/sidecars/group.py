@@ -67,8 +67,7 @@ class Sidecars:
     def lead(self, module: str, options: object, chosen: Sequence[EngineInfo]) -> str:
         """Start the first process of dask or Ray, which the others join; return its address.
 
-        It runs `module` with `options`, beside one of the `chosen` engines. If all of those are
-        busy, this waits for one.
+        If all `chosen` engines are busy, this waits for one.
         """
         if not self.free(chosen):
             warn_user(
@@ -141,8 +140,7 @@ class Sidecars:
     def free(self, chosen: Sequence[EngineInfo]) -> list[EngineInfo]:
         """Return those of the `chosen` engines that have no running or queued task.
 
-        A process of dask or Ray is started by a task, so only these engines can start one at
-        once. This asks the controller.
+        A sidecar is started by a task, so only these engines can start one at once.
         """
         ids = [each.engine_id for each in chosen]
         queues: Any = engines.queue_status(self._connection, ids, verbose=False)
@@ -230,10 +228,7 @@ class Sidecars:
         return self._watcher.is_alive()
 
     def _watch(self) -> None:
-        """Wait until the first process of dask or Ray has exited, then run `at_end`.
-
-        This runs in a thread, and notices the exit when the socket to that process closes.
-        """
+        """Wait until the first process of dask or Ray has exited, then run `at_end`."""
         assert self._link is not None
         with contextlib.suppress(OSError):
             self._link.recv(1)

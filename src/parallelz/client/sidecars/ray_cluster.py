@@ -41,9 +41,7 @@ class RayCluster:
     def start(self, targets: Targets, init_args: Mapping[str, object]) -> RayContext:
         """Start Ray on the hosts of the engines `targets`, and connect this program to it.
 
-        This implements `Client.become_ray`. It passes `init_args` to ``ray.init`` and returns
-        that call's context, or the earlier context if Ray is already running. After an error,
-        it stops what it has started.
+        If Ray is already running, return the earlier context.
         """
         if self._sidecars is not None and self._sidecars.are_alive:
             return self._context
@@ -98,10 +96,7 @@ class RayCluster:
         return address, len({*hosts, host_id()}) - sidecars.late_count
 
     def stop(self) -> None:
-        """Disconnect this program from Ray, and stop the nodes that `start` has started.
-
-        If Ray was not started, this does nothing.
-        """
+        """Disconnect this program from Ray, and stop the nodes that `start` has started."""
         if self._sidecars is not None:
             self._sidecars.close()
             self._sidecars = None
