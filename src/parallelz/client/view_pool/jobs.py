@@ -52,11 +52,7 @@ AHEAD_S = 0.02  # an imap submits tasks for about this long ahead
 
 @cache
 def _timeout_class() -> type[Exception]:
-    """Return an error class that is both `TimeoutError` and `multiprocessing.TimeoutError`.
-
-    A pool's results raise it, so that programs can catch either. It is created on first use,
-    because importing `multiprocessing` is slow.
-    """
+    """Return an error class that is both `TimeoutError` and `multiprocessing.TimeoutError`."""
     import multiprocessing  # slow, and every client imports this module
 
     bases = (multiprocessing.TimeoutError, TimeoutError)
@@ -96,20 +92,13 @@ class Jobs:
             job.abandon(TERMINATED)
 
     def remove(self, job: Job) -> None:
-        """Stop tracking a pool's call that has finished, so that it no longer keeps the pool.
-
-        If the pool is closed and this was its last call, wake the thread that releases its
-        engines.
-        """
+        """Stop tracking a finished job, so that it no longer keeps the pool alive."""
         self.pending.pop(job, None)
         if self.is_closed and not self.pending:
             self._news.put(None)
 
     def close(self) -> None:
-        """Mark the pool as closed, and return at once; its unfinished calls go on.
-
-        The background thread releases the engines after the last of them has finished.
-        """
+        """Mark the pool as closed, and return at once; its unfinished calls go on."""
         self.is_closed = True
         self._news.put(None)
 
@@ -131,11 +120,7 @@ class Jobs:
             waits.join(self._thread)
 
     def take_end(self, reason: str) -> None:
-        """Fail all unfinished calls of a pool, because its connection or the pool has ended.
-
-        Their results raise a ClusterError with `reason`, so that nobody waits for them forever.
-        If the client is closed, the pool is closed, too.
-        """
+        """Fail all unfinished calls of a pool, because its connection or the pool has ended."""
         for job in list(self.pending):
             job.abandon(reason)
         if self.connection.is_closed:
@@ -191,9 +176,7 @@ class _Tasks:
     def values(self) -> tuple[list[Any], list[Failed]]:
         """Unpickle the results of these finished pool tasks; return them and the failures.
 
-        The first list has a value for each task in order, with a `Failed` object for a failed
-        one. The second has only those objects, so that the caller can raise the first error
-        without a search.
+        The first list has a value for each task in order, with a `Failed` for a failed one.
         """
         if self.submission.several is None:  # much faster for one task
             value = self.group.value(0, self.show)
