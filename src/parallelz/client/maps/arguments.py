@@ -20,8 +20,7 @@ _BY_KEYWORD = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWOR
 def check_lengths(sequences: Sequence[Iterable[object]], *, strict: bool | None) -> None:
     """Warn if the inputs of a map have different lengths, because it would drop items.
 
-    A map ends with its shortest input, as `zip` does. If `strict` is true, raise ValueError
-    instead of warning; if it is False, do nothing. Inputs of unknown length are not compared.
+    If `strict` is true, raise ValueError instead; if it is False, do nothing.
     """
     if len(sequences) < 2 or not (strict or strict is None):
         return
@@ -39,11 +38,7 @@ def check_lengths(sequences: Sequence[Iterable[object]], *, strict: bool | None)
 
 
 def length_of(sequence: Any) -> int | None:  # noqa: ANN401 - any iterable
-    """Return how many items an input of a map will yield, or None if that is not known.
-
-    This does not read the input, so a generator gives None. So does a table such as a data
-    frame, whose `len` counts rows although iterating yields its columns.
-    """
+    """Return how many items an input of a map will yield, or None if that is not known."""
     if (kind := kind_of(sequence)) and not kind.has_items:
         return None  # a table counts its rows, but yields its columns
     with contextlib.suppress(TypeError, OverflowError):
@@ -54,11 +49,7 @@ def length_of(sequence: Any) -> int | None:  # noqa: ANN401 - any iterable
 def read_strictly(sequences: Sequence[Iterable[object]]) -> tuple[Iterable[object], ...]:
     """Return sequences that raise ValueError, as `zip` does, if one ends before the others.
 
-    A map with ``strict=True`` needs this for inputs such as generators, whose extra items it
-    would otherwise drop silently.
-
-    If all lengths are known in advance, return the sequences unchanged, because `check_lengths`
-    compares those.
+    Inputs whose lengths are all known stay unchanged, because `check_lengths` compares those.
     """
     if len(sequences) < 2 or None not in map(length_of, sequences):
         return tuple(sequences)

@@ -81,8 +81,7 @@ class Backlog:
     def wants_more(self) -> bool:
         """Return whether to submit more items although the next result is still missing.
 
-        That is so if the engines are about to run out of tasks, and the waiting results were
-        within the limits at the last `measure`.
+        The limits are checked against the last `measure`.
         """
         engine_count = self._engine_count  # because any thread may ask
         is_full = (

@@ -54,10 +54,7 @@ def check_iterable(sequences: Sequence[object]) -> None:
 
 
 def check_sequences(method: str, sequences: Sequence[object]) -> None:
-    """Raise ValueError if a map has no sequences, and TypeError if one is not iterable.
-
-    `method` is the name that the user has called, such as "imap", for the message.
-    """
+    """Raise ValueError if a map has no sequences, and TypeError if one is not iterable."""
     if not sequences:
         raise ValueError(f"{method} needs at least one sequence")
     check_iterable(sequences)
@@ -155,13 +152,7 @@ def columns(sequences: Sequence[Item]) -> tuple[Sequence[object], ...]:
 def as_sliceable(sequence: Iterable[object]) -> Sliceable:
     """Return `sequence` in a form that can be cut into one part for each engine.
 
-    An array, or a `Sequence` other than a deque, is returned itself. Any other iterable, such
-    as a generator, is read into a list.
-
-    Raises
-    ------
-    TypeError
-        If it is not iterable, or is a dict, whose values would be lost.
+    A dict raises TypeError, because its values would be lost.
     """
     if _is_sliceable(sequence):
         return sequence
@@ -177,8 +168,7 @@ def as_sliceable(sequence: Iterable[object]) -> Sliceable:
 def _is_scalar(candidate: object) -> bool:
     """Return whether an object is an array without dimensions, such as ``np.array(3)``.
 
-    It has the methods of a sequence, but iterating over it fails. So it must be refused as the
-    input of a map, like a plain number.
+    It has the methods of a sequence, but iterating over it fails.
     """
     return getattr(candidate, "ndim", 1) == 0
 

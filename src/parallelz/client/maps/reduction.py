@@ -127,11 +127,7 @@ def _narrowed(
 ) -> list[ResultValue]:
     """Submit reductions of `size` neighbours at a time, until `count_max` items are left.
 
-    Return those items, which may be unfinished results. There may be fewer than `count_max`.
-    Each task can start as soon as its own inputs exist.
-
-    A ``reduce`` thus combines its partial results in a tree, so that neither the client nor a
-    single task has to receive all of them.
+    In this tree, neither the client nor a single task has to receive all partial results.
     """
     while len(items) > count_max:
         groups = (items[start : start + size] for start in range(0, len(items), size))
@@ -148,8 +144,6 @@ def _combined(
     """Reduce groups of adjacent items with `f` on the engines, until only a few are left.
 
     The groups are adjacent because `f` must be associative, but need not be commutative.
-
-    `reduce_each` gets a list of pairs of `f` and a group, and returns a result for each.
     """
     while len(items) > REDUCED_LOCALLY_MAX:
         count = max(1, min(engine_count, len(items) // 2))
