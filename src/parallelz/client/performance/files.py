@@ -42,8 +42,7 @@ def file_for(path: str | os.PathLike[str], what: str, *suffixes: str) -> Path:
 def html_page(title: str, body: str, style: str = "") -> str:
     """Wrap `body` in a complete HTML page, such as for a performance report or a profile.
 
-    The page is self-contained, so it works offline, and follows the light or dark colour scheme
-    of the reader's system. `body` and `style` are HTML and CSS; the title is escaped.
+    The page is self-contained, so it works offline. `body` and `style` are not escaped.
     """
     name = html.escape(title)
     return (

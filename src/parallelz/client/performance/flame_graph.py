@@ -71,10 +71,7 @@ class Node:
 
 
 def flame_graph(root: Node, text: str) -> str:
-    """Return HTML for a flame graph, which shows in which calls tasks spend their time.
-
-    `root` is the tree of calls with their times, and `text` is the heading.
-    """
+    """Return HTML for a flame graph, which shows in which calls tasks spend their time."""
     heading = f"<p>{html.escape(text)}</p>"
     if not root.seconds:
         return heading

@@ -26,9 +26,8 @@ Samples = Mapping[str, float]
 def metrics_text(overview: Overview | None, memory_bytes: Mapping[str, int]) -> str:
     """Return the metrics of a cluster, in the text format of Prometheus.
 
-    `overview` is the controller's summary of tasks and engines. If it is None, the only metric
-    says that the controller is down. `memory_bytes` has the memory in use for each kind of
-    process: "engine", "controller" and "recorder".
+    An `overview` of None means that the controller is down. `memory_bytes` is by kind of
+    process.
     """
     text = _metric("up", "Whether the controller answers.", _one(overview is not None))
     return text if overview is None else text + "".join(_metrics(overview, memory_bytes))
@@ -112,8 +111,7 @@ def _summary(name: str, text: str, total: float, count: int) -> str:
 def _metric(name: str, text: str, samples: Samples, kind: str = "") -> str:
     """Return one metric in the text format of Prometheus, with `text` as its help line.
 
-    `samples` maps what follows the name, such as labels, to values. Without a `kind`, a name
-    that ends in ``_total`` is a counter, and any other is a gauge.
+    `samples` maps what follows the name, such as labels, to values.
     """
     name = f"parallelz_{name}"
     kind = kind or ("counter" if name.endswith("_total") else "gauge")

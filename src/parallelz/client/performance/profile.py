@@ -51,8 +51,7 @@ class Profile:
     def _stacks(self) -> Iterator[tuple[Stack, list[Frame]]]:
         """Yield each sampled call stack of all engines, as a pair of the stack and its frames.
 
-        A `Stack` has its duration, but only indices into its engine's table of frames. This
-        looks them up, the outermost call first, so that time can be summed by line or function.
+        The outermost call comes first.
         """
         for found in self.by_engine.values():
             for stack in found.stacks:
@@ -156,11 +155,7 @@ def _whole(stacks: Stacks, seconds: float) -> Stacks:
 
 
 def _module(frame: Frame) -> str:
-    """Return a short name for the file of a library's frame, for the table of a profile.
-
-    That is the path below ``site-packages``, such as ``numpy/linalg/_linalg.py``, or else the
-    last two parts of the path.
-    """
+    """Return a short name for the file of a library's frame, for the table of a profile."""
     parts = PurePath(frame.file).parts
     for name in SITE_FOLDERS:
         if name in parts:

@@ -18,9 +18,6 @@ from parallelz.store.rows import PENDING, Row
 class RemoteHistory:
     """Reads a running cluster's history of tasks over the client's connection.
 
-    It asks the recorder, the process that writes the history. So reports and the dashboard also
-    work where they cannot open the database file, as on another host.
-
     Every method raises `RemoteError` if the cluster has no history, or its database fails.
     """
 
@@ -48,16 +45,7 @@ class RemoteHistory:
         limit: int | None = None,
         run: int | None = None,
     ) -> list[Record]:
-        """Ask the cluster's history for the records of the tasks that match the filter `query`.
-
-        Each record is a dict with the fields in `keys`. `order` names the fields to sort by,
-        and `limit` is the most records to return; see `Store.query`.
-
-        Parameters
-        ----------
-        run
-            Only tasks of this run. None: of all runs, also of clusters that share the database.
-        """
+        """Return the records of the tasks that match the filter `query`; see `Store.query`."""
         asked = {"query": query, "keys": keys, "order": order, "limit": limit, "run": run}
         return cast("list[Record]", ask_recorder(self._connection, "query", asked))
 
@@ -68,11 +56,7 @@ class RemoteHistory:
         run: int | None,
         rest: Span | None,
     ) -> Page:
-        """Return one page of the history's records that match a query.
-
-        `keys` selects the fields, and `run` one life of the cluster. `rest` says where to
-        continue after the previous page, or is None for the first page. See `Store.page`.
-        """
+        """Return one page of the records that match a query; see `Store.page`."""
         asked = {"query": query, "keys": keys, "run": run, "rest": rest}
         return cast("Page", ask_recorder(self._connection, "page", asked))
 

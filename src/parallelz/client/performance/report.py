@@ -69,11 +69,7 @@ def write_report(
     *,
     is_own: bool = False,
 ) -> Path:
-    """Write an HTML report about past tasks to a file, and return its path.
-
-    `engines` provides the Python versions that the report lists. `is_own` says that this
-    process submitted the tasks, so the versions of its imported packages are listed, too.
-    """
+    """Write an HTML report about past tasks to a file, and return its path."""
     file = file_for(path, "report", ".html", ".htm")
     page = report_about(run, engines, is_own=is_own)
     file.write_text(page, encoding="utf-8", errors="backslashreplace")
@@ -85,13 +81,7 @@ def report_about(
 ) -> str:
     """Return a self-contained HTML page about how the tasks of a past run performed.
 
-    Parameters
-    ----------
-    engines
-        What is known about the engines. The report shows their versions of Python.
-    is_own
-        Whether this process submitted the tasks. The report then shows the versions of what it
-        has imported.
+    `is_own` says that this process submitted the tasks, so its imported packages are listed.
     """
     day = datetime.fromtimestamp(run.start_s).astimezone() if run.tasks else None
     title = f"Run of {day.day} {day:%B %Y, %H:%M %Z}" if day else "No task has run"
@@ -170,8 +160,7 @@ def _picture(run: PastRun) -> str:
 def _ticks(span_s: float) -> list[tuple[float, str]]:
     """Return the tick marks for the time axis of a report's timeline, `span_s` seconds long.
 
-    Each is its offset in seconds and its label, such as ``(120, "2 min")``. The step is a round
-    number, chosen to give at most eight ticks.
+    Each is its offset in seconds and its label, such as ``(120, "2 min")``.
     """
     if span_s <= 0:
         return []
@@ -262,11 +251,7 @@ def _engine_rows(run: PastRun) -> list[dict[str, object]]:
 def _version_rows(
     engines: Iterable[EngineInfo], *, is_own: bool
 ) -> Iterable[dict[str, object]]:
-    """Yield the rows of a report's "Versions" table, which says what software was used.
-
-    `is_own` says that this process submitted the tasks, so its imported packages are listed
-    too.
-    """
+    """Yield the rows of a report's "Versions" table, which says what software was used."""
     pythons = sorted({engine.peer.python for engine in engines if engine.peer.python})
     machine = f"{platform.platform()}, {counted(os.cpu_count() or 1, 'core')}"
     yield {"what": "machine of the client", "version": machine}
@@ -289,10 +274,7 @@ def _loaded_packages() -> str:
 
 
 def _is_package(name: str, module: object) -> bool:
-    """Return whether a module is public, at the top level, and from an installed package.
-
-    This leaves out the standard library, submodules and the user's own scripts.
-    """
+    """Return whether a module is public, at the top level, and from an installed package."""
     if "." in name or name.startswith("_"):
         return False
     return may_name_site_folder(str(getattr(module, "__spec__", None)))  # it shows its folder

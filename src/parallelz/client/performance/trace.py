@@ -47,10 +47,7 @@ def _pieces(run: PastRun) -> Iterator[str]:
 
 
 def trace_events(run: PastRun) -> Iterator[Event]:
-    """Yield the events of a Chrome trace file, which shows a past run as a timeline.
-
-    Counters show how many tasks wait and run.
-    """
+    """Yield the events of a Chrome trace file, which shows a past run as a timeline."""
     names = dict.fromkeys(engine.host for engine in run.engines)
     hosts = {host: number for number, host in enumerate(names, start=1)}
     tracks = {engine: number for number, engine in enumerate(run.engines, start=THREADS_START)}
@@ -98,10 +95,7 @@ def _about(kind: str, process: int, thread: int = 0, **args: object) -> Event:
 
 
 def _facts(task: PastTask) -> dict[str, object]:
-    """Return the details that a trace viewer, such as Perfetto, shows when a task is clicked.
-
-    Empty values are left out.
-    """
+    """Return the details that a trace viewer shows when a task is clicked."""
     facts = {
         "task": task.id,
         "function": task.function,
@@ -151,8 +145,7 @@ def _counts(run: PastRun) -> Iterator[Event]:
 def _data(run: PastRun, log: DataLog, hosts: dict[str, int]) -> Iterator[Event]:
     """Yield the trace events that show how much result data each host held, and its transfers.
 
-    `log` has the recorded sizes and transfers, and `hosts` maps host names to their process
-    numbers in the trace.
+    `hosts` maps host names to their process numbers in the trace.
     """
     for at_s, host, nbytes in log.held:
         if host in hosts and at_s <= run.end_s:
