@@ -61,8 +61,7 @@ def _data_of(payload: Payload, shared: Deduplicator) -> _Data:
 def saved_tasks(saved: SavedMap, items: Iterable[int]) -> dict[int, PreparedTask]:
     """Read the pickled function and arguments of a saved map's items, to run them again.
 
-    Return the tasks as they were first submitted, by the indices in `items`. Raise
-    `NotRecorded` if the call of an item is not in the map's files.
+    Raise `NotRecorded` if the call of an item is not in the map's files.
     """
     calls = {
         item: (*_decode_call(stored), frames)
@@ -98,10 +97,7 @@ def saved_tasks(saved: SavedMap, items: Iterable[int]) -> dict[int, PreparedTask
 
 
 def _records(saved: SavedMap, kind: str, names: Iterable[K]) -> dict[K, Stored]:
-    """Fetch stored calls, functions or shared data of a saved map, and return them by name.
-
-    `kind` is "call", "definition" or "blob". Raise NotRecorded if one is missing.
-    """
+    """Fetch stored calls, functions or shared data of a saved map, and return them by name."""
     keys = {name: key_of(kind, name) for name in names}
     found = saved.find_calls(keys.values())
     if len(found) < len(keys):

@@ -40,10 +40,7 @@ def ask_here(request: Request[T]) -> T:
 
 
 def message_for(request: Request[T]) -> Callable[[int], AskSaved]:
-    """Return a function that builds the controller's message for a request on a saved map.
-
-    The function takes the request's id, as `Connection.ask` requires.
-    """
+    """Return a function that builds the controller's message for a request on a saved map."""
     return partial(AskSaved, data=msgspec.msgpack.encode(request))
 
 
@@ -62,9 +59,7 @@ def visiting(
 ) -> Iterator[Ask]:
     """Yield a function that runs requests on saved maps without a cluster.
 
-    The requests run in this process if `host` is None, and otherwise on that host, through one
-    SSH login. `python` is the interpreter there, and `setup` has shell commands to run before
-    it.
+    They run in this process if `host` is None, and otherwise through one SSH login.
     """
     from parallelz.transport.login.script import Site, refuse_without_host  # seldom needed
 

@@ -69,10 +69,7 @@ class SavedTask(RecordedTask):
                 answer.buffers[0]
 
     def give_up(self, saved: SavedMap) -> None:
-        """Mark the task as lost, because the saved map has no result for its item.
-
-        The error tells the user how to compute it with `resubmit`.
-        """
+        """Mark the task as lost, because the saved map has no result for its item."""
         self.lose(
             "its result is not saved. Unless it is still running in another cluster,"
             f" rc.resubmit({saved.about.name!r}) computes it"

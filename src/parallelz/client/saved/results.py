@@ -92,8 +92,7 @@ class Results:
     def refresh(self) -> None:
         """Update the index with the results and errors saved since the last call.
 
-        Lookups see only what is in the index, so call this first if the map may still be
-        running. Large values are not downloaded.
+        Lookups see only what is in the index.
         """
         offsets = dict(self._offsets)
         for entry in self._shelf.scan(offsets, with_ends=True):
@@ -104,8 +103,7 @@ class Results:
     def done_count(self) -> int:
         """Return how many items of a saved map have a result now, without reading any.
 
-        This scans only the keys in its files, so a list of saved maps can show cheaply how
-        complete each is. Failed items do not count.
+        Failed items do not count.
         """
         return len(
             {each.key for each in self._shelf.scan({}) if not each.key.endswith(AUXILIARY)}

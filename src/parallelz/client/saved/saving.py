@@ -57,8 +57,7 @@ def submit_saved(
     """Submit a map with ``save_as=name``, whose calls and results are kept on disk.
 
     The calls are saved first, so that a later program can complete the map. If an error occurs
-    before the tasks are submitted, the name is freed again. `how` says how the result is read,
-    such as in order or not. Return the map's result, and a submission for each item.
+    before the tasks are submitted, the name is freed again.
     """
     saved_maps.check_name(name)
     with contextlib.suppress(OSError):  # so that the controller can tell whether it is shared
@@ -109,10 +108,7 @@ def _withdraw(connection: Connection, request: Delete) -> None:
 
 
 def prepared(connection: Connection, fixed: Fixed, calls: Sequence[Call]) -> list[PreparedTask]:
-    """Pickle each call of a map with ``save_as=`` separately, so that any can be run again.
-
-    `fixed` is the pickled function. A pickling error names the item that has caused it.
-    """
+    """Pickle each call of a map with ``save_as=`` separately, so that any can be run again."""
     tasks: list[PreparedTask] = []
     with items_named(2, lambda call, _: call), collection_paused():
         try:
@@ -191,11 +187,7 @@ def submit(
 
 
 def get_result(connection: Connection, ids: history.ResultIds) -> AsyncResult:
-    """Return a result object for earlier tasks or a saved map, for `Client.get_result`.
-
-    If `ids` names a map with ``save_as``, which may still be running, the result reads the
-    map's files. Other tasks are looked up in the client and the cluster's history.
-    """
+    """Return a result object for earlier tasks or a saved map, for `Client.get_result`."""
     if (saved := map_in(connection, ids)) is None:
         return history.get_result(connection, ids)
     return SavedHubResult(connection, saved, [(task, 0) for task in tasks_of(saved)])
@@ -231,9 +223,5 @@ def map_in(connection: Connection, jobs: object) -> SavedMap | None:
 
 
 def _maps_named(connection: Connection, name: str) -> Iterator[SavedMap]:
-    """Yield the saved maps with this name: the controller's first, then this computer's.
-
-    The two hosts may have separate folders of saved maps, so a name may exist on either or on
-    both. A host without such a map is skipped.
-    """
+    """Yield the saved maps with this name: the controller's first, then this computer's."""
     return filter(None, (SavedMap.find(ask, name) for ask in (through(connection), ask_here)))

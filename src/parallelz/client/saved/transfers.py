@@ -116,8 +116,7 @@ class RemoteShelf:
     def read(self, locations: Sequence[Location], meter: Meter) -> list[Stored | None]:
         """Download the records at these locations in a saved map's files, in order.
 
-        A record is None if it is damaged or deleted. `meter` prints the progress if this is
-        slow.
+        A record is None if it is damaged or deleted.
         """
 
         def fetch(ranges: list[Range]) -> bytearray:
@@ -132,8 +131,7 @@ class RemoteShelf:
     def undamaged(self, locations: Iterable[Location], label: str) -> set[Location]:
         """Return the locations in a saved map's files whose data has a valid checksum.
 
-        The host with the files checks them, so damaged results are found without downloading
-        them. `label` begins the progress lines that appear if this is slow.
+        The host with the files checks them, so nothing is downloaded.
         """
         wanted, whole, done = sorted(locations), set(), 0
         meter = Meter(label, sum(each.nbytes for each in wanted))
@@ -146,10 +144,7 @@ class RemoteShelf:
         return whole
 
     def add(self, records: Iterable[tuple[bytes, Stored]], label: str) -> None:
-        """Write records, each a key and its data, to a new file on the saved map's host.
-
-        `label` begins the progress lines that appear if this is slow.
-        """
+        """Write records, each a key and its data, to a new file on the saved map's host."""
         pieces = [piece for key, stored in records for piece in pieces_of(key, *stored)]
         meter, file = Meter(label, sum(map(len, pieces))), new_log_name()
         with io.BufferedReader(_Stream(pieces)) as stream:
@@ -160,9 +155,5 @@ class RemoteShelf:
                 meter.advance(len(page))
 
     def request_to_add(self, key: bytes, data: bytes) -> Write:
-        """Return an unsent request that writes one record to a new file of a saved map.
-
-        This is for a caller that must send it without waiting for the answer, as in the middle
-        of submitting tasks.
-        """
+        """Return an unsent request that writes one record to a new file of a saved map."""
         return Write(*self._where, new_log_name(), 0, b"".join(pieces_of(key, data, ())))
