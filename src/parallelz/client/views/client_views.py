@@ -25,11 +25,7 @@ class ClientViews:
     def get(
         self, client: Owner, targets: Targets, *, balanced: bool | None
     ) -> DirectView | LoadBalancedView:
-        """Return the client's cached view of the engines `targets`, and create it if needed.
-
-        `balanced` chooses a load-balanced or a direct view; None means balanced only if
-        `targets` is None.
-        """
+        """Return the client's cached view of the engines `targets`, and create it if needed."""
         is_balanced = targets is None if balanced is None else balanced
         chosen = (
             None if engines.is_all(targets) else engines.resolve(client.connection, targets)
@@ -50,11 +46,7 @@ class ClientViews:
 
 
 def with_conditions(view: View, conditions: Mapping[str, object]) -> View:
-    """Return a view with the ``after``, ``follow`` and ``timeout`` of one `Client.apply`.
-
-    These `conditions` tell the controller when and where a balanced task may start, so raise
-    ValueError if one is given for a direct view. Entries that are None change nothing.
-    """
+    """Return a view with the ``after``, ``follow`` and ``timeout`` of one `Client.apply`."""
     if not view.balanced and any(each is not None for each in conditions.values()):
         raise ValueError(
             "after, follow and timeout are for balanced calls only: give"
@@ -73,8 +65,7 @@ def apply_packed(
 ) -> AsyncResult:
     """Submit ``f(*args, **kwargs)`` to a view, and return its result without waiting.
 
-    `Client.apply` takes the arguments as a sequence and a dict, whose types are checked here;
-    None means none. If `bound`, `f` also gets the engine's namespace as its first argument.
+    If `bound`, `f` also gets the engine's namespace as its first argument.
     """
     if args is not None and not isinstance(args, tuple | list):
         raise TypeError(f"args must be tuple or list, not {type(args)}")

@@ -169,13 +169,7 @@ class Dependency(set[str]):
 
 
 def task_ids_of(tasks: object) -> list[TaskId]:
-    """Return the ids of tasks, given as ids, AsyncResults or collections of these.
-
-    Raises
-    ------
-    InvalidDependency
-        If something is not a task.
-    """
+    """Return the ids of tasks, given as ids, AsyncResults or collections of these."""
     named = None if type(tasks) is list else named_tasks(tasks)
     if named is not None:
         if not all(named):
@@ -198,8 +192,7 @@ def _not_a_task(given: object) -> InvalidDependency:
 def depends_on(tasks: object) -> messages.Dependency | None:
     """Convert a view's option `after` or `follow` to the form that the controller gets.
 
-    `tasks` names the tasks that a new task must wait for: ids, results, a `Dependency` or its
-    dict. Return None if there are none, and raise InvalidDependency if something is not a task.
+    Return None if `tasks` names no task.
     """
     if tasks is None:
         return None

@@ -21,8 +21,7 @@ _PARTS_OF_IMPORT = ("IMPORT_FROM", "SWAP", "POP_TOP")  # besides those that stor
 def recorded_imports(*, quiet: bool) -> Iterator[list[str]]:
     """Yield a list that collects the import statements which run in the ``with`` block.
 
-    Imports inside the imported modules and in other threads are ignored. Unless `quiet`, each
-    import is printed.
+    Imports inside the imported modules and in other threads are ignored.
     """
     statements: list[str] = []
     original = builtins.__import__

@@ -33,10 +33,7 @@ def resubmit(
     function: Callable[..., object] | None,
     flags: Mapping[str, object],
 ) -> AsyncResult:
-    """Submit recorded tasks again, or the items of a saved map that have no result.
-
-    Another `function` and other `flags` are allowed only for a saved map.
-    """
+    """Submit recorded tasks again, or the items of a saved map that have no result."""
     connection = client.connection
     if (saved := saving.map_in(connection, jobs)) is not None:
         return completion.complete(connection, saved, function, _changed_options(client, flags))
@@ -49,11 +46,7 @@ def resubmit(
 
 
 def _changed_options(client: Owner, flags: Mapping[str, object]) -> dict[str, Any]:
-    """Check the flags of `Client.resubmit`, and return them as fields of `TaskOptions`.
-
-    For example, ``max_runtime=60`` becomes ``{"max_runtime_s": 60.0}``. Raise TypeError for a
-    flag that cannot be changed.
-    """
+    """Check the flags of `Client.resubmit`, and return them as fields of `TaskOptions`."""
     for name in flags:
         if name not in _FIELDS:
             raise TypeError(f"resubmit cannot change {name!r}: {nearest(name, [*_FIELDS])}")

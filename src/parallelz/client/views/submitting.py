@@ -50,10 +50,7 @@ def streams_for(view: SubmittingView, function: Function) -> Streams | None:
 
 
 def stream_indices(view: SubmittingView) -> Sequence[int]:
-    """Return the index of each item's random stream in a map; empty if there is no seed.
-
-    An item's random numbers derive from the view's seed and this index.
-    """
+    """Return the index of each item's random stream in a map; empty if there is no seed."""
     return () if view._streams is None else view._streams.indices
 
 
@@ -92,10 +89,7 @@ def submit_each(
 def call_each(
     view: SubmittingView, function: Definition, arguments: Iterable[tuple[object, ...]]
 ) -> ResultValue:
-    """Run a task for each tuple of arguments, wait, and return the list of results.
-
-    Ctrl-C cancels the tasks.
-    """
+    """Run a task for each tuple of arguments, wait, and return the list of results."""
     submission = submit_each(view, function, [(PLAIN, args, {}) for args in arguments])
     return AsyncResult(view._connection, submission, is_single=False).get_or_cancel()
 
@@ -140,10 +134,7 @@ class TaskNumbers:
         return submission
 
     def __iter__(self) -> Iterator[int]:
-        """Yield the numbers of all tasks that this view has submitted, the oldest first.
-
-        A client numbers its tasks across all views.
-        """
+        """Yield the numbers of all tasks that this view has submitted, the oldest first."""
         runs = self._runs[:]  # because other threads may submit
         return chain.from_iterable(map(range, runs[::2], runs[1::2]))
 
