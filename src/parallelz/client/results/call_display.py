@@ -103,11 +103,7 @@ class News:
         self._read_counts = dict.fromkeys(tasks._submissions(), 0)  # of their notable answers
 
     def read(self) -> None:
-        """Print the tasks' output that has arrived since the last call, and count new failures.
-
-        The display calls this periodically while the user waits. It updates `states` for the
-        progress bar, `first_failure` for the line about a failure, and `large`.
-        """
+        """Print the output that has arrived since the last call, and count new failures."""
         for submission, count in self._read_counts.items():
             # Then `stream_output`, or a pool, shows it.
             is_echoed = not submission.live_watchers
@@ -186,11 +182,7 @@ class CallDisplay:
 
     @contextlib.contextmanager
     def shown(self) -> Iterator[None]:
-        """Show the progress bar, if there is one, during a ``with`` block that waits for tasks.
-
-        When the block ends, also by an error, print the tasks' remaining output and a note on
-        what was left out, and finish the bar.
-        """
+        """Show the progress bar, if any, during a block, and the last output at its end."""
         with contextlib.ExitStack() as stack:
             if self._progress is not None:
                 stack.enter_context(self._progress.shown(self._news.states))
@@ -324,8 +316,7 @@ class _Progress:
     def _reason(self, sentence: str) -> str:
         """Return the explanation to show while the progress bar stands still.
 
-        `sentence` says why the first unfinished task is not running. This appends why there are
-        no engines, or that tasks of the user's earlier calls are still unfinished.
+        `sentence` says why the first unfinished task is not running.
         """
         if not self._connection.ledger.engines and (cause := self._connection.why_no_engines()):
             return f"{sentence}. {cause}"

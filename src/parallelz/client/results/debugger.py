@@ -34,9 +34,8 @@ QUIT_TIMEOUT_S = 2.0
 def wait_or_debug(connection: Connection, is_done: Callable[[], bool]) -> bool:
     """Wait until `is_done` returns True; meanwhile let the user debug tasks that stop.
 
-    A task at a breakpoint never ends by itself, so a plain wait for its result would hang. Its
-    debugger opens at this process's prompt instead. If nobody can answer here, such tasks wait
-    for ``rc.debug()``. The return value is always True.
+    A task at a breakpoint never ends by itself, so a plain wait would hang. If nobody can
+    answer here, such tasks wait for ``rc.debug()``. The return value is always True.
     """
     stopped = connection.debuggers.stopped
     while True:
@@ -105,12 +104,7 @@ def _is_user_here() -> bool:
 def _open_first(
     connection: Connection, is_wanted: Callable[[Debugged], bool]
 ) -> Debugged | None:
-    """Open the debugger of the earliest stopped task that `is_wanted` accepts.
-
-    Several tasks may wait at breakpoints, but the user can debug only one at a time. Return the
-    task's `Debugged`, with which the caller runs the dialogue, or None if there is no such
-    task. Tasks whose engines have died are forgotten.
-    """
+    """Open the debugger of the earliest stopped task that `is_wanted` accepts."""
     debuggers = connection.debuggers
     for stopped in filter(is_wanted, list(debuggers.stopped.values())):
         if number_of(stopped.task_id) not in connection.ledger.awaited:  # its engine died
@@ -123,8 +117,7 @@ def _open_first(
 def debug_any(connection: Connection, is_wanted: Callable[[Debugged], bool]) -> bool:
     """Let the user debug a task that waits at a breakpoint; return False if there is none.
 
-    It is the earliest stopped task that `is_wanted` accepts, for example one on a chosen
-    engine. This blocks until the user leaves the debugger.
+    This blocks until the user leaves the debugger.
     """
     debugged = _open_first(connection, is_wanted)
     if debugged is not None:
@@ -145,9 +138,6 @@ def converse(
     connection: Connection, debugged: Debugged, show_output: Callable[[], object] | None = None
 ) -> None:
     """Let the user debug a task on an engine from this prompt, until the debugger closes.
-
-    This prints the remote debugger's messages, and sends it the user's commands. `debugged` is
-    the task, and `show_output` prints the task's own output before each message.
 
     Ctrl-C at the prompt closes it. While the engine works, Ctrl-C interrupts the command, and
     the second one closes the debugger.
@@ -182,9 +172,7 @@ def _take_turn(
 ) -> bool:
     """Run one exchange between the user and the debugger of a task on an engine.
 
-    Wait for the debugger's next message and print it, after the task's own output
-    (`show_output`). If it is a prompt, send the user's reply. Return whether the debugger is
-    still open.
+    Return whether the debugger is still open.
     """
     awaited, number = connection.ledger.awaited, number_of(debugged.task_id)
     connection.wait(lambda: bool(debugged.said) or number not in awaited)

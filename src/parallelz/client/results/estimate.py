@@ -21,7 +21,6 @@ class Estimate:
 
     It extrapolates from the running times of the tasks that have ended. Until the first has, it
     uses the duration that the controller knows from earlier tasks with the same function.
-    `places` are the tasks.
 
     Parameters
     ----------
@@ -55,19 +54,13 @@ class Estimate:
             self._start_s = submission.submitted_s
 
     def close(self) -> None:
-        """Stop watching for the ends of the tasks, and drop any open request to the controller.
-
-        Call it when the progress bar closes. Otherwise the watchers and the request would stay
-        registered, although nobody reads the estimate.
-        """
+        """Stop watching the tasks, and drop any open request to the controller."""
         self._until_close.close()
 
     def left_s(self) -> float | None:
         """Return the estimated seconds until all tasks have ended, for the progress bar.
 
-        The estimate comes from the average time for an item, and from how many tasks run at
-        once. Return None if no duration is known yet, or if the predicted end has already
-        passed.
+        Return None if no duration is known yet, or if the predicted end has already passed.
         """
         self._take_news()
         self._take_answer()
@@ -90,10 +83,7 @@ class Estimate:
         return left_s if left_s > 0 else None
 
     def _lanes_count(self) -> int:
-        """Return how many of the tasks can run at once, assuming one on each eligible engine.
-
-        It is at least 1, and otherwise at most the number of tasks.
-        """
+        """Return how many of the tasks can run at once, with one on each eligible engine."""
         used: set[int] = set()
         for submission in {submission for submission, _ in self._places}:
             chosen = submission.engine_ids

@@ -30,11 +30,7 @@ JOINED_HERE = "this process joins them; pass the results of split()"
 
 
 def held_among(tasks: Numbered) -> list[tuple[Answer, HeldResult]]:
-    """Return those results of `tasks` whose values were left on other hosts.
-
-    Each pair has the task's answer, and the `HeldResult` through which the value can be
-    downloaded.
-    """
+    """Return those results of `tasks` whose values were left on other hosts."""
     answers = (submission.answers[index] for _, (submission, index) in tasks)
     return [(a, a.buffers) for a in answers if a and isinstance(a.buffers, HeldResult)]
 
@@ -69,10 +65,7 @@ def is_kept(submission: Submission) -> bool:
 
 
 def may_run_elsewhere(connection: Connection) -> bool:
-    """Return whether tasks may run on another host than the controller's.
-
-    That is so if an engine is on another host, or if none has joined yet.
-    """
+    """Return whether tasks may run on another host than the controller's."""
     hosts = {engine.peer.host_id for engine in connection.ledger.engines.values()}
     return hosts != {connection.info.host_id}
 
@@ -123,10 +116,7 @@ def is_read_only(value: object) -> bool:
 
 
 def warn_of_download(tasks: Numbered, why: str) -> None:
-    """Warn if results with ``keep=True`` must be copied here only to be sent on to tasks.
-
-    `why` completes the message.
-    """
+    """Warn if results with ``keep=True`` must be copied here only to be sent on to tasks."""
     if any(held.is_kept and not held.is_settled for _, held in held_among(tasks)):
         warn_user(
             f"results with keep=True are copied to this process and back, because {why}",
@@ -137,8 +127,7 @@ def warn_of_download(tasks: Numbered, why: str) -> None:
 def warn_unless_here(connection: Connection, place: TaskRef) -> None:
     """Warn if `imap` has fetched a large result from another host only to pass it to a map.
 
-    The data then crosses the network twice, which ``keep=True`` would avoid. There is no
-    warning if its result is small, or its engine is on the controller's host.
+    The data then crosses the network twice, which ``keep=True`` would avoid.
     """
     answer = place[0].answers[place[1]]
     if answer is None or buffer_bytes(place) <= PAYLOAD_BYTES_MAX:
@@ -153,10 +142,7 @@ def warn_unless_here(connection: Connection, place: TaskRef) -> None:
 
 
 def whereabouts(connection: Connection, tasks: Numbered) -> str:
-    """Return where results are if they have stayed on other hosts, such as ", 40 MB on n1".
-
-    Return "" if all values are in this process.
-    """
+    """Return where results are if they have stayed on other hosts, such as ", 40 MB on n1"."""
     found = held_among(tasks) if connection.held else []
     away = [(answer, held) for answer, held in found if not held.is_settled]
     if not away:

@@ -15,17 +15,7 @@ def html_table(
 ) -> str:
     """Return the HTML by which a notebook shows an object: a heading and a table.
 
-    `kind` names the object, such as "Client", and `text` describes its state. All strings
-    except `extra` are escaped.
-
-    Parameters
-    ----------
-    kind, text
-        The heading; `kind` is bold.
-    rows
-        See `table_of`.
-    extra
-        HTML that follows the heading.
+    All strings except `extra` are escaped.
     """
     heading = f"<div><b>{html.escape(kind)}</b> {html.escape(text)}{extra}</div>"
     table = table_of(rows, ROWS_COUNT_MAX)
@@ -38,9 +28,7 @@ def table_of(
 ) -> str:
     """Return an HTML table of the first `count_max` rows, for a notebook or a report.
 
-    Each row maps column names to cell values. A last line says how many rows are not shown. A
-    column whose values are all among `blanks` is left out, and without any column the result is
-    "". All strings are escaped.
+    A column whose values are all among `blanks` is left out. All strings are escaped.
     """
     shown = rows[:count_max]
     names = dict.fromkeys(name for row in shown for name in row)

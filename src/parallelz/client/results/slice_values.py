@@ -43,11 +43,7 @@ class SliceValues:
 
     @property
     def has_loaded(self) -> bool:
-        """Whether any slice, a range of results from one message, has been unpickled.
-
-        If so, the program may have changed those values, so they may differ from what the tasks
-        returned.
-        """
+        """Whether any slice, a range of results from one message, has been unpickled."""
         return bool(self._values)
 
     def around(self, index: int) -> tuple[int, list[object]] | None:
@@ -87,10 +83,7 @@ class SliceValues:
             find_malloc_trim()(0)
 
     def starting_at(self, index: int) -> list[object] | None:
-        """Return the values of the tasks that arrived together, if `index` is the first one.
-
-        Otherwise return None, and the caller reads that task on its own.
-        """
+        """Return the values of the tasks that arrived together, if `index` is the first one."""
         found = self.around(index)
         return found[1] if found is not None and found[0] == index else None
 

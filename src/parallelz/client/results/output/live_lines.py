@@ -23,8 +23,7 @@ class TerminalLines:
     def show(self, lines: Sequence[str]) -> None:
         """Redraw the changing lines, such as progress bars, at the bottom of the terminal.
 
-        `lines` replace the previous ones, and an empty list erases them. They lose their
-        colours, and are cut to the terminal's size and to `LINES_MAX` lines.
+        An empty list erases them.
         """
         size = streams.terminal_size()
         lines = [_COLOUR.sub("", line) for line in shortened(lines, size.lines - 2)]
@@ -44,8 +43,7 @@ class NotebookLines:
     def replace(self, text: str, html: str = "") -> None:
         """Replace the content of this notebook display with `text`, or with `html` if given.
 
-        The first call creates the display, and an empty text clears it. Nothing happens if
-        `text` is unchanged.
+        An empty text clears it. Nothing happens if `text` is unchanged.
         """
         if text == self._shown:
             return
@@ -67,10 +65,7 @@ LiveLines = TerminalLines | NotebookLines
 
 
 def shortened(lines: Sequence[str], count_max: int) -> list[str]:
-    """Return at most `count_max` lines; if some are cut, the last says "... and N more".
-
-    The limit is never above `LINES_MAX`.
-    """
+    """Return at most `count_max` lines; if some are cut, the last says "... and N more"."""
     count_max = max(min(count_max, LINES_MAX), 1)
     if len(lines) <= count_max:
         return list(lines)
