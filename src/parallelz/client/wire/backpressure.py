@@ -62,9 +62,8 @@ class Backpressure:
     def tick(self, now_s: float) -> float:
         """Warn the user if queued tasks cannot be sent, because the controller accepts no more.
 
-        The warning comes once per stall, after `NOTICE_S` seconds without progress, and
-        explains why the program seems to hang. Return the time at which to call this again, on
-        the clock of `now_s`.
+        The warning comes once per stall. Return when to call this again, on the clock of
+        `now_s`.
         """
         if not self._waiting or self._link.has_room:
             self._count, self._due_s = -1, math.inf

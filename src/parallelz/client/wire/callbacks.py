@@ -59,8 +59,7 @@ class CallbackThread:
     def close(self) -> None:
         """Wait until all queued callbacks have run, and end their background thread.
 
-        This way, no callback is lost when the client closes. One that is queued later still
-        runs, in a thread that ends right after it.
+        A callback that is queued later still runs, in a thread that ends right after it.
         """
         with self._lock:
             self._idle_s = 0.0
@@ -82,8 +81,7 @@ class CallbackThread:
     def _next(self) -> Callable[[], object] | None:
         """Wait for the next queued callback and return it; return None if none comes in time.
 
-        The background thread then ends, so an idle client keeps no thread for callbacks. That
-        is decided under the lock, so a callback that is queued at the same moment is not lost.
+        The thread then ends. That is decided under the lock, so that no callback is lost.
         """
         try:
             return self._calls.get(timeout=self._idle_s)

@@ -93,9 +93,8 @@ def connect(
 def connect_to_host(where: Sequence[Any], timeout_s: float, **unusable: object) -> Connection:
     """Log in to a host with SSH, and return a connection to the user's cluster there.
 
-    This implements ``Client(host=...)``. `where` has the values of its arguments `host`,
-    `python`, `setup`, `profile`, `profile_dir` and `cluster_id`. `unusable` has those that
-    conflict with `host`, such as `sshserver`; raise ClusterError if one of them is not None.
+    `where` has the arguments of `Site.of`. `unusable` has those of `Client` that conflict with
+    `host`.
     """
     # Imported here, because most programs do not need them.
     from parallelz.transport.login.relay import Relay
@@ -120,12 +119,7 @@ def connect_to_host(where: Sequence[Any], timeout_s: float, **unusable: object) 
 
 
 def _at_address(info: ConnectionInfo, url: str, path: Path) -> ConnectionInfo:
-    """Return connection info with the same secrets, but with the TCP address `url`.
-
-    This is needed when the user gives `Client` an address such as ``tcp://host:port``, because
-    the keys must still come from the profile's connection file. Raise ConnectionFileError if
-    `url` is invalid, or if the file `path` has no keys for TCP.
-    """
+    """Return connection info with the same secrets, but with the TCP address `url`."""
     if not _ADDRESS.fullmatch(url):
         raise ConnectionFileError(
             f"{url!r} is not the address of a controller: give tcp://host:port"

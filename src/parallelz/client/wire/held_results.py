@@ -63,9 +63,8 @@ def _missing(results: Iterable[HeldResult]) -> str:
 class _Copy:
     """The state of one running download of a large result from another host to the client.
 
-    `download` tracks which pieces were requested and received, and `block` collects their
-    bytes. `held` refers to the result only weakly, so the program can still drop it, which ends
-    the download.
+    `held` refers to the result only weakly, so the program can still drop it, which ends the
+    download.
     """
 
     def __init__(self, held: HeldResult) -> None:
@@ -162,8 +161,7 @@ class HeldResults:
     def _drop(self, key: str) -> None:
         """Queue the release of a large result that the program no longer refers to.
 
-        The next `tick` tells the controller that this client no longer needs the data under
-        `key`. This takes no lock, because a finalizer may call it in any thread at any moment.
+        This takes no lock, because a finalizer may call it in any thread at any moment.
         """
         self._dropped.append(key)
         self.pump.nudge()
@@ -222,10 +220,7 @@ class HeldResults:
     def tick(self, now_s: float) -> float:
         """Release the large remote results that the program has dropped, and start downloads.
 
-        The controller is told that this client does not need the dropped ones, so that their
-        hosts can free them. Downloads for which a thread waits start first; the others run one
-        at a time in the background. Return the time at which to call this again, on the clock
-        of `now_s`.
+        Return when to call this again, on the clock of `now_s`.
         """
         if not (self._dropped or self._urgent or self._background):
             return math.inf
@@ -252,12 +247,7 @@ class HeldResults:
             self.pump.put_control(CopyResult(held.task_id, held.key, held.nbytes))
 
     def introduce(self, controller_id: str) -> None:
-        """Tell a restarted controller which large results this client has or is downloading.
-
-        The new controller must learn that this client has copies, and unfinished downloads must
-        be requested again. Do nothing at the first connection, or if `controller_id` shows that
-        the controller is still the same.
-        """
+        """Tell a restarted controller which large results this client has or is downloading."""
         is_new = self._controller_id not in ("", controller_id)
         self._controller_id = controller_id
         if not is_new:
@@ -270,12 +260,7 @@ class HeldResults:
             self._begin(copy.held())
 
     def handle(self, message: HeldMessage, buffers: Sequence[Buffer]) -> None:
-        """Handle a message about a large result that has stayed on an engine's host.
-
-        Such a message names a source for a download, brings a piece of it, or says that the
-        result was lost or computed again. It may also ask for a piece of this client's copy, or
-        which results the client still needs.
-        """
+        """Handle a message about a large result that has stayed on an engine's host."""
         match message:
             case FetchValue() if (copy := self._copies.get(message.key)) is not None:
                 self._continue(copy, message)

@@ -49,8 +49,7 @@ def find_records(
 ) -> list[Record]:
     """Search the cluster's task history, and return a dict for each task that matches.
 
-    `query` is a filter such as ``{"msg_id": {"$in": ids}}``, and `keys` names the fields to
-    return; see `Client.db_query`. The search covers the tasks of all clients.
+    For the arguments, see `Client.db_query`.
     """
     what = {"query": query, "keys": keys}
     return cast("list[Record]", ask_recorder(connection, "query", what))
@@ -61,8 +60,7 @@ def known_records(
 ) -> dict[TaskId, Record]:
     """Fetch the history's records of these tasks, and return them by task id.
 
-    Tasks that the history does not have, perhaps because they were purged, are left out;
-    `records_of` raises an error for them instead.
+    Tasks that the history does not have, perhaps because they were purged, are left out.
     """
     found: dict[TaskId, Record] = {}
     for some in chunked(task_ids, IDS_COUNT_MAX):
@@ -88,8 +86,7 @@ def records_of(
 def known_statuses(connection: Connection, task_ids: Sequence[TaskId]) -> dict[TaskId, str]:
     """Ask the cluster's history how these tasks have ended; return each status by task id.
 
-    A status is a word such as "ok" or "error", or "pending" if the task has not ended. Tasks
-    that the history does not have are left out; `statuses_of` raises an error for them instead.
+    A status is a word such as "ok", "error" or "pending". Unknown tasks are left out.
     """
     found: dict[TaskId, str] = {}
     for some in chunked(task_ids, IDS_COUNT_MAX):
@@ -99,8 +96,6 @@ def known_statuses(connection: Connection, task_ids: Sequence[TaskId]) -> dict[T
 
 def statuses_of(connection: Connection, task_ids: Sequence[TaskId]) -> dict[TaskId, str]:
     """Ask the cluster's history how these tasks have ended; return each status by task id.
-
-    This works for the tasks of any client, and does not fetch their results.
 
     Raises
     ------
@@ -143,9 +138,8 @@ class OverviewPoller:
     def poll(self, timeout_s: float) -> Overview | None:
         """Ask the controller for an `Overview` of its engines and tasks, and return it.
 
-        Return None if it has not arrived within `timeout_s`, so that a display or a scaling
-        thread stays responsive while the controller is away. The next call then waits for the
-        same request instead of sending another.
+        Return None if it has not arrived within `timeout_s`. The next call then waits for the
+        same request.
 
         Raises
         ------

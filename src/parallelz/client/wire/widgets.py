@@ -68,11 +68,7 @@ class WidgetState:
         self._state = {**self._state, **state}
 
     def answer(self) -> None:
-        """Send all current values of a task's Jupyter widget to a browser that has asked.
-
-        The client answers from its own copy, so the engine that has the real widget need not be
-        asked.
-        """
+        """Send all current values of a task's Jupyter widget to a browser that has asked."""
         data = {
             "method": "update",
             "state": self._state,
@@ -83,9 +79,8 @@ class WidgetState:
     def close(self) -> None:
         """Remove this copy of a task's widget from the registry of `ipywidgets`.
 
-        Call this when the task has closed the widget, so that a browser that loads the page
-        later does not get it. This sends nothing to the browser, so what is displayed stays as
-        it is.
+        A browser that loads the page later then does not get it. What is displayed stays as it
+        is.
         """
         if (widgets := _registry()) is not None:
             widgets.pop(self.model_id, None)
@@ -228,8 +223,7 @@ class WidgetViews:
 def _show(outputs: Iterable[tuple[str, dict[str, Any]]]) -> None:
     """Display in this notebook what the callbacks of widgets have output on an engine.
 
-    For example, a task's button may print text when it is clicked. Each of `outputs` is the
-    type of a Jupyter message with its content; only printed text and rich displays are shown.
+    Each of `outputs` is the type of a Jupyter message with its content.
     """
     from IPython.display import display
 

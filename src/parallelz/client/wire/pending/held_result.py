@@ -67,18 +67,12 @@ class HeldResult(Sequence[Buffer]):
         self.key, self.nbytes = ("", 0) if marker is None else marker[:2]
 
     def take(self, block: memoryview) -> None:
-        """Store the downloaded data of a large result that had stayed on an engine's host.
-
-        `block` has the bytes of all its buffers.
-        """
+        """Store the downloaded data of a large result that had stayed on an engine's host."""
         self.bytes = ValueBytes([block])
 
     @property
     def is_settled(self) -> bool:
-        """Whether reading this result, which was left on another host, needs no more waiting.
-
-        That is so once it has been downloaded, or is known to be unavailable.
-        """
+        """Whether reading this result needs no more waiting."""
         return self.bytes is not None or bool(self.loss) or not self.key
 
     def payload(self) -> tuple[bytes, Sequence[Buffer]]:

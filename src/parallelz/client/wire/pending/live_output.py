@@ -102,10 +102,7 @@ class LiveTask(msgspec.Struct):
     outputs: Outputs | None = None
 
     def take(self, message: LiveOutput) -> None:
-        """Add what a running task has newly printed, displayed or published to its record.
-
-        A message from an earlier attempt at the task is ignored.
-        """
+        """Add what a running task has newly printed, displayed or published to its record."""
         if message.run < self.run:
             return
         self.engine_id = message.engine_id
@@ -129,10 +126,7 @@ class LiveTask(msgspec.Struct):
 
 
 def published(parts: list[Published]) -> dict[str, object] | SerializationError:
-    """Return all data that a task has published, with the latest value of each name.
-
-    If the data cannot be unpickled, return a SerializationError that says why.
-    """
+    """Return all data that a task has published, with the latest value of each name."""
     data: dict[str, object] = {}
     for part in parts:
         try:
