@@ -130,22 +130,14 @@ class ClientDashboard:
         return self._last
 
     def link(self) -> str:
-        """Return an HTML link to the dashboard, or "" if none is running.
-
-        Showing that summary must not start a dashboard.
-        """
+        """Return an HTML link to the dashboard, or "" if none is running."""
         return "" if self._last is None or self._last.is_closed else self._last._repr_html_()
 
 
 def open_dashboard(
     connection: Connection, port: int | None, *, opens_browser: bool
 ) -> Dashboard:
-    """Start the web server of a dashboard for a client's cluster, and return its handle.
-
-    The server is a separate process that listens on `port`. It gets the cluster's profile and
-    id if the client came from that profile's connection file, and otherwise the client's own
-    connection details.
-    """
+    """Start the web server of a dashboard for a client's cluster, and return its handle."""
     path, info = Path(connection.origin), connection.info
     order, directory = Order(info, port=port, opens_browser=opens_browser), path.parent.parent
     with contextlib.suppress(OSError, ConnectionFileError):  # its files are not here

@@ -51,8 +51,7 @@ def is_all(targets: Targets) -> bool:
 def present_ids(connection: Connection) -> list[int]:
     """Return the sorted ids of the engines that are in the cluster now.
 
-    This reads the client's own list and does not ask the controller. Slices and negative
-    numbers in `targets` refer to this order. Raise an error if the client is closed.
+    Slices and negative numbers in `targets` refer to this order.
     """
     connection.check_open()
     return [int(engine_id) for engine_id in connection.ledger.engines]
@@ -118,10 +117,7 @@ def _present_text(connection: Connection) -> str:
 
 
 def _no_engines(connection: Connection) -> NoEnginesRegistered:
-    """Return the error to raise when a call needs engines and the cluster has none.
-
-    If the last engines were MPI ranks, the message also tells the user how to start new ones.
-    """
+    """Return the error to raise when a call needs engines and the cluster has none."""
     past = [*connection.ledger.past_engines.values()]
     if not (past and past[-1].peer.mpi_program):
         return NoEnginesRegistered()
@@ -145,8 +141,7 @@ def resolve_to_list(connection: Connection, targets: Targets) -> list[EngineId]:
 def listed(connection: Connection, targets: int | str | Sequence[int] | None) -> list[EngineId]:
     """Return a view's `targets` as a list of engine ids, without checking that they exist.
 
-    None and "all" give the engines that are present now. Explicit ids are returned even if
-    those engines have left.
+    None and "all" give the engines that are present now.
     """
     if targets is None or isinstance(targets, str):
         return list(connection.ledger.engines)
@@ -344,8 +339,7 @@ def queue_status(
 def _name_completed(connection: Connection, queues: Mapping[int, dict[Any, Any]]) -> None:
     """Replace each engine's count of completed tasks by a list of their ids, in place.
 
-    `queues` maps engine ids to their entries in a verbose `queue_status`. The ids come from the
-    history, so the counts stay if the cluster has none.
+    The ids come from the history, so the counts stay if the cluster has none.
     """
     engines = connection.ledger.engines
     by_uuid = {e.session_id: queues[n] for n, e in engines.items() if n in queues}
@@ -372,10 +366,7 @@ def checked_positions(key: SupportsIndex | slice | Sequence[SupportsIndex]) -> T
 def send_signal(
     connection: Connection, sig: SupportsIndex | str, targets: Targets, *, waits: bool
 ) -> None:
-    """Send the signal `sig`, given by number or name, to the engines in `targets`.
-
-    With `waits`, return only after the request was answered.
-    """
+    """Send the signal `sig`, given by number or name, to the engines in `targets`."""
     name = signal_name(sig)
     kind = InterruptEngines if name == "SIGINT" else partial(SignalEngines, signal=name)
     order(connection, kind, targets, waits=waits)

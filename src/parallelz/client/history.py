@@ -57,10 +57,7 @@ ResultIds = Jobs | DetachedResult
 def db_query(
     connection: Connection, query: Mapping[str, object], keys: str | Sequence[str] | None
 ) -> list[Record]:
-    """Return the history's records of the tasks that match a query.
-
-    `keys` selects the fields of each record.
-    """
+    """Return the history's records of the tasks that match a query."""
     query = plain_query(query)
     wanted = [keys] if isinstance(keys, str) else keys
     if wanted is not None:
@@ -72,8 +69,8 @@ def db_query(
 def plain_query(query: Mapping[str, object]) -> Mapping[str, object]:
     """Check a user's query of the task history, and return it in a form that can be sent.
 
-    Its values become plain types that msgpack can encode. The user is warned if it asks for a
-    status that no recorded task can have, because that would silently match nothing.
+    Warn if it asks for a status that no recorded task can have, which would silently match
+    nothing.
     """
     plainer = cast("Mapping[str, object]", _plain(query, 0, itertools.count()))
     named = statuses_named(parse(plainer))
@@ -139,8 +136,7 @@ def _with_moments(record: Record) -> Record:
 def get_result(connection: Connection, ids: ResultIds) -> AsyncResult:
     """Return an AsyncResult for tasks that were submitted earlier, by any client.
 
-    Tasks that this client does not hold are looked up in the cluster's history, so a program
-    can fetch results from an earlier run by their ids. None means this client's last task.
+    None means this client's last task.
     """
     if isinstance(ids, CachedResult):
         return ids  # its ids leave out the values from the cache
@@ -186,20 +182,14 @@ def result_status(
 
 
 def purge(connection: Connection, jobs: Jobs, targets: Targets) -> None:
-    """Delete the results of finished tasks, from the cluster's history and from this client.
-
-    `jobs` selects tasks, and `targets` selects them by their engines.
-    """
+    """Delete the results of finished tasks, from the cluster's history and from this client."""
     purge_recorded(connection, jobs, targets)
     if not _is_all(jobs) or not connection.ledger.awaited:
         purge_held(connection, jobs, targets)
 
 
 def purge_held(connection: Connection, jobs: Jobs, targets: Targets = None) -> None:
-    """Make this client forget the results of finished tasks; the history keeps them.
-
-    `jobs` and `targets` select tasks and engines, as in `Client.purge_local_results`.
-    """
+    """Make this client forget the results of finished tasks; the history keeps them."""
     _check_purge(jobs, targets)
     ledger = connection.ledger
     chosen = None if jobs is None or _is_all(jobs) else set(ids_to_end(connection, jobs))
@@ -227,8 +217,7 @@ def purge_held(connection: Connection, jobs: Jobs, targets: Targets = None) -> N
 def purge_recorded(connection: Connection, jobs: Jobs, targets: Targets = None) -> None:
     """Delete finished tasks from the cluster's history, but not from this client's memory.
 
-    `jobs` selects tasks, and `targets` selects them by the engines that ran them. Raise
-    RuntimeError if a named task is unfinished.
+    Raise RuntimeError if a named task is unfinished.
     """
     _check_purge(jobs, targets)
     what: dict[str, object] = {}

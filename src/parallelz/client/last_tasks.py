@@ -43,11 +43,7 @@ class LastTasks(msgspec.Struct):
     notice_s: float = msgspec.field(default_factory=lambda: time.monotonic() + NOTICE_S)
 
     def wait(self) -> None:
-        """Block until the clients' tasks have ended or cannot run, before the cluster stops.
-
-        After a while, warn once that the cluster waits for them, so that the program does not
-        seem to hang.
-        """
+        """Block until the clients' tasks have ended or cannot run, before the cluster stops."""
         while not self._have_ended():
             self._notify()
 

@@ -80,8 +80,7 @@ class LiveTable(anywidget.AnyWidget):  # type: ignore[misc]
     def _obey(self, order: dict[str, Any]) -> str:
         """Interrupt or restart an engine, because the user has clicked its button.
 
-        `order` is the browser's message, with the keys "action" and "engine". Return an error
-        text to append to the table's summary line, or "" if it worked.
+        Return an error text to append to the table's summary line, or "" if it worked.
         """
         targets = [int(order["engine"])]
         try:

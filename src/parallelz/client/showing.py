@@ -31,11 +31,7 @@ FUNCTIONS_COUNT_MAX = 3
 
 
 def client_text(connection: Connection) -> str:
-    """Return the summary in a client's repr: its engine count and its unfinished tasks.
-
-    An example is "4 engines, 2 unfinished tasks: 2 of fit". If the connection is closed or
-    broken, the text says that instead.
-    """
+    """Return the summary in a client's repr: its engine count and its unfinished tasks."""
     if connection.is_closed:
         return "closed"
     if connection.pump.obstacle:
@@ -58,10 +54,7 @@ def client_html(connection: Connection, dashboard_html: str = "") -> str:
 
 
 def show_link(title: str, path: str | os.PathLike[str]) -> None:
-    """In a notebook, display a link to the file at `path`, after the text `title`.
-
-    Outside notebooks, this does nothing.
-    """
+    """In a notebook, display a link to the file at `path`, after the text `title`."""
     if is_notebook():
         name = os.path.expanduser(path)
         try:
@@ -76,11 +69,7 @@ def show_link(title: str, path: str | os.PathLike[str]) -> None:
 def view_text(
     kind: str, targets: int | str | Sequence[int] | None, options: Mapping[str, object]
 ) -> str:
-    """Return the repr of a view, which names its engines: ``<DirectView [0,1]>``.
-
-    A long list of `targets` is shortened. Of the `options`, only labels and resources are
-    shown, because they restrict the engines.
-    """
+    """Return the repr of a view, which names its engines: ``<DirectView [0,1]>``."""
     needs = _needs_text(options)
     if targets is None:
         return f"<{kind} engines{needs}>" if needs else f"<{kind} all engines>"
@@ -89,11 +78,7 @@ def view_text(
 
 
 def _needs_text(options: Mapping[str, object]) -> str:
-    """Return the part of a view's repr that names the labels and resources it requires.
-
-    An example is " with resources={'gpu': 1.0}". Without it, the view would seem to use all of
-    its engines. Return "" if `options` has neither.
-    """
+    """Return the part of a view's repr that names the labels and resources it requires."""
     names = [name for name in ("labels", "resources") if options.get(name)]
     shown = ", ".join(f"{name}={_option_text(options[name])}" for name in names)
     return f" with {shown}" if shown else ""
@@ -109,10 +94,7 @@ def view_html(
     targets: int | str | Sequence[int] | None,
     options: Mapping[str, object],
 ) -> str:
-    """Return the HTML that a notebook shows for a view: its options and its engines.
-
-    If it gives their ids, the table also has those that have left, with the reason.
-    """
+    """Return the HTML that a notebook shows for a view: its options and its engines."""
     ledger, engine_ids = connection.ledger, listed(connection, targets)
     text = f"of {counted(len(engine_ids), 'engine')}"
     if _needs_text(options):
@@ -159,10 +141,7 @@ def _unfinished_by_engine(ledger: Ledger) -> Counter[EngineId]:
 
 
 def _functions(ledger: Ledger) -> str:
-    """Return the functions of the unfinished tasks, as in ": 5 of fit, 2 of load".
-
-    Only the few most frequent functions are named. Return "" if no task is unfinished.
-    """
+    """Return the functions of the unfinished tasks, as in ": 5 of fit, 2 of load"."""
     counts: Counter[str] = Counter()
     for submission in ledger.live():
         if submission.pending_count:
@@ -175,8 +154,7 @@ def _functions(ledger: Ledger) -> str:
 def earlier_clusters_text(profile_dir: Path, new_id: str, running: Mapping[str, int]) -> str:
     """Return the notice that earlier clusters keep running while another one starts.
 
-    The user may have forgotten them, so the text has the call that stops each. `running` has
-    their numbers of engines by cluster id, and `new_id` is the id of the cluster that starts.
+    `running` has their numbers of engines by cluster id.
     """
     ordinal = "a second" if len(running) == 1 else "another"
     lines = [f"Starting {ordinal} cluster, with the id {new_id!r}."]
@@ -193,8 +171,7 @@ def earlier_clusters_text(profile_dir: Path, new_id: str, running: Mapping[str, 
 def live_table(connection: Connection, fallback: object) -> object:
     """Return a notebook widget with a table that updates itself, for `Client.widget`.
 
-    It needs the optional package anywidget. Without that, warn and return `fallback`, which the
-    notebook shows as a static table.
+    Without anywidget, warn and return `fallback`.
     """
     connection.check_open()
     try:

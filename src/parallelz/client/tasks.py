@@ -40,7 +40,7 @@ Awaited = Jobs | Future[Any] | Iterable["SupportsIndex | Named | Future[Any]"]
 def named_tasks(value: object) -> list[TaskId] | None:
     """Return the task ids that a string or an object with `msg_ids` stands for.
 
-    Return None for anything else, so that the caller can try it as an index or a collection.
+    Return None for anything else.
     """
     if isinstance(value, str):
         return [TaskId(value)]
@@ -124,8 +124,7 @@ def removed_count(history: list[TaskId], kept: Iterable[str]) -> int:
 def is_one(jobs: object, task_ids: Sequence[TaskId]) -> bool:
     """Return whether the user's argument `jobs` names a single task and not a collection.
 
-    `task_ids` are the ids that `jobs` stands for. A list counts as a collection even if it has
-    only one task.
+    A list counts as a collection even if it has only one task.
     """
     if named_tasks(jobs) is not None:
         return len(task_ids) == 1
