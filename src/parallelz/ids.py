@@ -53,18 +53,13 @@ def program_of(session_id: SessionId) -> str:
 def task_id_of(session_id: SessionId, number: int) -> TaskId:
     """Return the id of a task, ``<session>-<number>``, which users know as ``msg_id``.
 
-    `session_id` identifies the client, and `number` counts its tasks. So each client can make
-    unique ids without asking the controller.
+    Each client can thus make unique ids without asking the controller.
     """
     return TaskId(f"{session_id}-{number}")
 
 
 class TaskIds(Sequence[TaskId]):
-    """A read-only sequence of the ids of one client's tasks, which builds each on demand.
-
-    It holds only the client's session id and the task numbers. So a large batch of tasks costs
-    no string for each, unless somebody reads them.
-    """
+    """A read-only sequence of the ids of one client's tasks, which builds each on demand."""
 
     def __init__(self, session_id: SessionId, numbers: Sequence[int]) -> None:
         self.session_id = session_id
@@ -85,8 +80,6 @@ def session_of(task_id: TaskId) -> SessionId:
 def number_of(task_id: TaskId) -> int:
     """Return the number of a task, counted from 0 for each client.
 
-    It is the last part of the id, ``<session>-<number>``.
-
     Raises
     ------
     ValueError
@@ -96,11 +89,7 @@ def number_of(task_id: TaskId) -> int:
 
 
 def parse_task_id(text: str) -> tuple[SessionId, int] | None:
-    """Return the session and the number in a task id; None if it is not a task id.
-
-    For example, ``"ab12-7"`` gives ``("ab12", 7)``: the client that submitted the task, and the
-    task's number there. It never raises, so it suits ids that a user may have typed.
-    """
+    """Return the session and the number in a task id; None if it is not a task id."""
     session_id, _, digits = text.rpartition("-")
     if not (digits.isascii() and digits.isdecimal()):
         return None
