@@ -103,8 +103,7 @@ class EngineSurroundings:
     def _find_remote(self) -> Directories | None:
         """Return the engines' directories if the cache must ask an engine to check files.
 
-        Return None if the client can check the files itself, as when engines run on this host
-        or share its working directory.
+        Return None if the client can check the files itself.
         """
         engines, use = self._connection.ledger.engines, self._use
         hosts = {engines[each].peer.host_id for each in self._engine_ids() if each in engines}
