@@ -23,20 +23,13 @@ _ELSEWHERE = ("host", "profile", "profile_dir")
 
 
 def is_local(options: Mapping[str, Any]) -> bool:
-    """Return whether a map's cluster options ask for a fixed set of workers on this computer.
-
-    The answer is False with ``host``, a profile, ``n_max``, or a launcher such as
-    ``engines="slurm"``.
-    """
+    """Return whether cluster options ask for a fixed set of workers on this computer."""
     is_elsewhere = any(map(options.get, (*_ELSEWHERE, "n_max")))
     return not is_elsewhere and options.get("engines") in (None, "local")
 
 
 def names_a_destination(options: Mapping[str, Any]) -> bool:
-    """Return whether a map's cluster options say where the workers run, as ``host`` does.
-
-    ``{"engines": "slurm"}`` does so, but ``{"threads": 2}`` does not.
-    """
+    """Return whether a map's cluster options say where the workers run, as ``host`` does."""
     config = options.get("config")
     section = config.get("Cluster") if isinstance(config, Mapping) else None
     is_configured = isinstance(section, Mapping) and "engines" in section
@@ -46,9 +39,7 @@ def names_a_destination(options: Mapping[str, Any]) -> bool:
 def without_negative_n(options: Mapping[str, Any]) -> dict[str, Any]:
     """Return a copy of a map's cluster options in which the worker count `n` is not negative.
 
-    A user may write ``n=-1`` for all cores, but `Cluster` refuses that. For local workers, -1
-    becomes the number of cores, -2 one less, and so on. For other workers, a negative `n` is
-    removed.
+    A user may write ``n=-1`` for all cores, but `Cluster` refuses that.
     """
     n = integer_of(options.get("n"))
     if n is None or n >= 0:

@@ -88,10 +88,7 @@ def _holds_text_file(function: object) -> bool:
 
 
 def _beside_files(batch: Batch, files: OpenFiles | None, *, may_write: bool) -> Iterator[Batch]:
-    """Yield results, without blaming tasks for what the loop does to the program's files.
-
-    What tasks have done to these files is warned of first.
-    """
+    """Yield results, without blaming tasks for what the loop does to the program's files."""
     if files is None:
         yield batch
         return

@@ -27,10 +27,8 @@ def stop_at(
 ) -> None:
     """Stop a task at `frame` in pdb, as soon as no other worker's debugger uses the terminal.
 
-    `terminal` is the descriptor of the program's terminal. If it is None, the task goes on, and
-    `writer` tells the program of the skipped breakpoint. Debuggers take turns by locking the
-    file `lock`. `row` is this worker's row of the shared board, where it marks that it is being
-    debugged.
+    `terminal` is the descriptor of the program's terminal; with None, the task goes on.
+    Debuggers take turns by locking the file `lock`.
     """
     if terminal is None or not lenders:
         code = frame.f_code

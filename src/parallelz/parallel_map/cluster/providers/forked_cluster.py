@@ -22,8 +22,7 @@ from parallelz.warning_categories import CorrectnessWarning
 def forked_workers(call: MapCall, own: OwnCluster, started: ExitStack) -> Iterator[Workers]:
     """Start the cluster `own` as forks of the program, yield its engines, and then stop it.
 
-    `started` holds the cluster's cleanup, which this takes over. The user gets a warning if
-    tasks use the program's open files in a way that does not work in forks.
+    `started` holds the cluster's cleanup, which this takes over.
     """
     roots = [call.f, *call.sequences]
     copies = call.copy or not are_in_memory(call.sequences)

@@ -18,8 +18,7 @@ def new_workers(
 ) -> AbstractContextManager[Workers]:
     """Start the cluster `own`; return a context manager that yields its engines, then stops it.
 
-    A map of several items gets a warning if it has only one worker by default. `started` holds
-    the cluster's cleanup, which this takes over.
+    `started` holds the cluster's cleanup, which this takes over.
     """
     own.start()
     config = config_of(own.cluster)
