@@ -139,17 +139,13 @@ class HeldSegment:
     def buffer(self, start: int, end: int) -> SharedBuffer:
         """Return the bytes from `start` to `end` of this file as a buffer in shared memory.
 
-        Nothing is copied. A message can carry the buffer's location instead of its data, and
-        the file is not reused while the buffer exists.
+        Nothing is copied, and the file is not reused while the buffer exists.
         """
         where = (self._owner, self.segment.number, self.generation)
         return SharedBuffer(SharedRef(*where, start, end - start), self)
 
     def view(self, ref: SharedRef) -> memoryview:
-        """Return a view of the bytes at the location `ref` in this file of shared memory.
-
-        This lets the process that has written a buffer read it again, without a copy.
-        """
+        """Return a view of the bytes at the location `ref` in this file of shared memory."""
         return Lease(self.segment.path, self.generation).view(ref)
 
     def own_views(self, refs: Sequence[SharedRef]) -> list[memoryview]:
@@ -267,7 +263,7 @@ class Arena:
         """Copy buffers into a file of shared memory of their own, and return the copies.
 
         `nbytes` is their total size, with padding. Return [] if there is no room or the write
-        fails; the data then goes over sockets instead.
+        fails.
         """
         try:
             with self._lock:

@@ -17,8 +17,7 @@ from zmq.auth.base import Authenticator
 class BackgroundAuthenticator(Authenticator):
     """Checks the keys of peers that connect through ZeroMQ, in a thread of its own.
 
-    It serves all sockets of its context between `start` and `stop`. pyzmq's own class for this
-    would need tornado on Windows.
+    It serves all sockets of its context between `start` and `stop`.
     """
 
     def start(self) -> None:

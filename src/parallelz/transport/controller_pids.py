@@ -27,11 +27,7 @@ def note_pids(runtime_dir: Path) -> None:
 
 
 def have_ended(runtime_dir: Path) -> bool:
-    """Return whether the controller and its parent are both known to have ended.
-
-    If so, nobody will restart the controller, and a client need not wait for it. The pids are
-    read from the cluster's `runtime_dir`; without that note, the answer is False.
-    """
+    """Return whether the controller and its parent are both known to have ended."""
     try:
         pids = msgspec.json.decode((runtime_dir / _NAME).read_bytes(), type=dict[int, str])
     except (OSError, msgspec.DecodeError):

@@ -36,15 +36,7 @@ _decode_piece = msgspec.msgpack.Decoder(Piece).decode
 
 
 class Listener:
-    """The socket on which a host serves its large results and arguments to other hosts.
-
-    Only peers with the key pair of the cluster's engines can connect.
-
-    Attributes
-    ----------
-    url
-        Its address.
-    """
+    """The socket on which a host serves its large results and arguments to other hosts."""
 
     def __init__(self, info: ConnectionInfo, ip: str, port: int) -> None:
         self.url = listening(ip, port).url
@@ -132,11 +124,7 @@ class Source:
             self._socket.send(encode(question), NO_WAIT)
 
     def receive(self) -> list[Piece]:
-        """Return the pieces of large values that the other host has sent, without waiting.
-
-        They answer the requests made with `send`. This also records when that host was last
-        heard, so that a download can give up on a silent one.
-        """
+        """Return the pieces of large values that the other host has sent, without waiting."""
         pieces: list[Piece] = []
         for _ in range(ARRIVALS_MAX):
             if not self.has_news():
@@ -147,18 +135,14 @@ class Source:
         return pieces
 
     def close(self) -> None:
-        """Disconnect from the other host, and drop the requests that are still unsent.
-
-        To fetch from that host again, create another `Source`.
-        """
+        """Disconnect from the other host, and drop the requests that are still unsent."""
         self._socket.close(0)
 
 
 def _address_of(interface: str) -> str:
     """Return the IP address of a network interface such as ``eth0``, preferring IPv4.
 
-    Users may give a name or an address for where a host serves its large values. So a string
-    that names no interface is returned unchanged.
+    A string that names no interface, such as an address, is returned unchanged.
     """
     import psutil  # slow to import
 

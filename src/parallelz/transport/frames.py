@@ -37,8 +37,7 @@ _MORE = int(zmq.SNDMORE)
 def has_arrivals(socket: zmq.Socket[bytes]) -> bool:
     """Return whether a message is waiting on a ZeroMQ socket, without receiving it.
 
-    Loops that empty a socket use this to know when to stop, because it is cheaper than a failed
-    `recv`.
+    This is cheaper than a failed `recv`.
     """
     return bool(int(socket.getsockopt(zmq.EVENTS)) & _POLLIN)
 
@@ -85,12 +84,7 @@ def allow_sending_at_exit() -> None:
 
 
 def send_frames(socket: zmq.Socket[bytes], frames: Sequence[WireFrame], flags: int = 0) -> None:
-    """Send `frames` as one multipart ZeroMQ message, without copying large buffers.
-
-    A very large frame is cut into pieces, so that heartbeats can pass between them;
-    `receive_frames` puts them together. `flags` are those of ZeroMQ's `send`, such as
-    `NO_WAIT`.
-    """
+    """Send `frames` as one multipart ZeroMQ message, without copying large buffers."""
     last = len(frames) - 1
     for place, frame in enumerate(frames):
         part_flags = flags | _MORE if place < last else flags
@@ -138,8 +132,7 @@ def receive_frames(
 def as_messages(frame: WireFrame) -> Iterator[Frame | zmq.Frame]:
     """Cut a large frame into pieces for ZeroMQ to send, without copying its bytes.
 
-    Heartbeats can then pass between the pieces. The last piece is shorter than the others, or
-    empty, which marks the end. Pieces that were received from ZeroMQ are passed on as they are.
+    Pieces that were received from ZeroMQ are passed on as they are.
     """
     if isinstance(frame, Pieces):
         for piece in frame.pieces:

@@ -24,10 +24,6 @@ SPIN_SPAN_S = 0.1  # over which that is averaged
 def open_router(secrets: ClusterSecrets) -> MessageRouter:
     """Listen at a controller's addresses; return the object that talks to its peers.
 
-    `secrets` has the addresses and keys. The result is a `HostRouter` if peers on this host can
-    use a plain Unix socket, which is faster. Otherwise it is a `Router`, which uses only
-    ZeroMQ.
-
     Raises
     ------
     ClusterError
@@ -42,11 +38,6 @@ class HostRouter:
     Peers on the controller's host can connect through a Unix socket. Others connect through
     ZeroMQ, which a `Router` serves. Both listen from the start, but `receive` skips the
     `Router` until it has had traffic, so that a local cluster loses no time on it.
-
-    Parameters
-    ----------
-    secrets
-        The addresses to bind, and the keys to let in.
 
     Attributes
     ----------
@@ -81,11 +72,7 @@ class HostRouter:
             raise
 
     def receive(self, count_max: int) -> Iterable[Arrival]:
-        """Yield the messages that peers have sent to the controller, without waiting.
-
-        The limit `count_max` lets the controller's loop get to its other work under load. Unix
-        sockets and ZeroMQ each get half of it if both are in use, so that neither starves.
-        """
+        """Yield the messages that peers have sent to the controller, without waiting."""
         if not self._is_zmq_used:
             return self._unix.read_lone() or self._receive_unix(count_max)
         # Each kind has half of the turn and is first every other time, so that none starves.
@@ -117,9 +104,8 @@ class HostRouter:
     def send(self, routing_id: bytes, frames: Sequence[WireFrame]) -> bool:
         """Send a message from the controller to a peer, by Unix socket or ZeroMQ.
 
-        `routing_id` names the peer's connection, and comes with each message from it. This
-        never waits, so a slow peer cannot stall the controller. Return whether the connection
-        still exists.
+        This never waits, so a slow peer cannot stall the controller. Return whether the
+        connection still exists.
         """
         line = self._unix.by_id.get(routing_id)
         if line is not None:
@@ -159,21 +145,14 @@ class HostRouter:
         return broken + self._zmq.broken_fds() if self._is_zmq_used else broken
 
     def admit(self, line: Line) -> None:
-        """Record that the peer on this connection has authenticated.
-
-        The limits for unauthenticated connections, on their number and memory, then end for it.
-        """
+        """Record that the peer on this connection has authenticated."""
         if line.fd < 0:
             self._unix.admit(line.fd)
         else:
             self._zmq.admit(line)
 
     def watch(self, waker: Waker) -> None:
-        """Make `poll` also return when another thread or a signal handler wakes `waker`.
-
-        Otherwise the controller would notice a request to stop only at its next message or
-        timer.
-        """
+        """Make `poll` also return when another thread or a signal handler wakes `waker`."""
         self._waker = waker
         self._epoll.register(waker.fileno(), READABLE)
 

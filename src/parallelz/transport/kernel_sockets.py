@@ -54,8 +54,7 @@ class KernelSockets:
     def stream(self, name: str) -> ZMQStream:
         """Wrap the socket of a Jupyter channel, such as ``"shell"``, in a `ZMQStream`.
 
-        The kernel gets its requests through the stream's callbacks, which run in the event loop
-        of the calling thread.
+        Its callbacks run in the event loop of the calling thread.
         """
         return ZMQStream(self._sockets[name])
 
@@ -71,8 +70,7 @@ class KernelSockets:
     def connection_info(self, key: str) -> dict[str, object]:
         """Return the content of the file with which Jupyter frontends find this kernel.
 
-        It has the transport, the address and the port of each socket. `key` is the secret with
-        which the kernel and its frontends sign all messages.
+        `key` is the secret with which the kernel and its frontends sign all messages.
         """
         ports = {f"{name}_port": number for name, number in self._ports.items()}
         return {

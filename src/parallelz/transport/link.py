@@ -267,9 +267,7 @@ class LinkEnd(ABC, Generic[M]):
     def send_ack(self) -> None:
         """Tell the controller at once which of its messages this peer has dealt with.
 
-        The controller keeps them until then, in case it must send them again. Usually the
-        acknowledgement travels with the next message, or a little later. If none is owed, this
-        does nothing.
+        Usually the acknowledgement travels with the next message, or a little later.
         """
         self._ack_by_s = 0.0
         if self.welcome is not None and self.receiver.unsent_ack_count:

@@ -38,8 +38,6 @@ class StartOrder(msgspec.Struct, frozen=True):
         A directory for the controller's socket file. The watchdog makes and removes it.
     profile_dir
         For the history; ``~`` means the home directory on that host.
-    cluster_id
-        Which of the clusters of that profile.
     options
         `ControllerOptions` as JSON.
     secrets
@@ -64,10 +62,7 @@ class Lines:
         self._unread = b""
 
     def fileno(self) -> int:
-        """Return the pipe's file descriptor, so that `select` accepts this object.
-
-        Once it is readable, `receive` does not block.
-        """
+        """Return the pipe's file descriptor, so that `select` accepts this object."""
         return self.fd
 
     def receive(self) -> list[bytes] | None:

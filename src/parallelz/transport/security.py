@@ -57,19 +57,12 @@ class ClusterSecrets(msgspec.Struct):
 
     @property
     def heartbeat(self) -> Heartbeat:
-        """How often the cluster's connections are checked, and when a silent one is dead.
-
-        They are the same for all roles.
-        """
+        """How often the cluster's connections are checked, and when a silent one is dead."""
         return next((info.heartbeat for info in self.infos.values()), Heartbeat())
 
     @property
     def has_plain_socket(self) -> bool:
-        """Whether the controller listens on a plain Unix socket, in addition to ZeroMQ.
-
-        Peers on its own host then use that socket, which is faster because it avoids ZeroMQ's
-        threads.
-        """
+        """Whether the controller listens on a plain Unix socket, in addition to ZeroMQ."""
         return any(info.has_plain_socket for info in self.infos.values())
 
 
@@ -84,16 +77,12 @@ def new_secrets(
 
     Parameters
     ----------
-    cluster_id
-        The id of the cluster, for its connection files.
     runtime_dir
         An existing private directory for the socket file. Shared memory uses a directory with
         the same name, and `remove_runtime_dir` removes both.
     network
         Where the controller listens for other hosts. Processes on its own host use the socket
         file.
-    heartbeat
-        The heartbeat of all connections.
     kept
         Those of an earlier controller, whose keys and addresses stay. None: create new ones.
 
@@ -176,11 +165,7 @@ def runtime_dir_of(cluster: ClusterSecrets) -> Path:
 
 
 def remove_runtime_dir(runtime_dir: Path) -> None:
-    """Delete the directory with a cluster's socket files, and its shared memory.
-
-    Call this when the cluster has ended, because files in shared memory take up RAM until they
-    are deleted. Errors are ignored.
-    """
+    """Delete the directory with a cluster's socket files, and its shared memory."""
     for path in (runtime_dir, settings.shared_memory_dir(runtime_dir)):
         shutil.rmtree(path, ignore_errors=True)
 
@@ -277,8 +262,6 @@ def read_secrets_file(path: Path) -> ClusterSecrets:
 
 def read_connection_file(path: Path, role: Literal["client", "engine"]) -> ConnectionInfo:
     """Return the controller's addresses and the keys from the connection file at `path`.
-
-    `role` says which of the two is reading, because each has its own file.
 
     Raises
     ------

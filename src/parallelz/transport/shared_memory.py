@@ -90,7 +90,7 @@ def directory_for(info: ConnectionInfo) -> Path | None:
     """Return the directory through which this process shares memory with a cluster.
 
     Return None if the cluster has none, its controller is on another host, or the directory is
-    not private to this user. Large data then travels over sockets.
+    not private to this user.
     """
     if not info.shared_memory or info.host_id != host_id():
         return None
@@ -260,9 +260,7 @@ def _names_in(directory: Path) -> list[str]:
 def _locked(path: Path, *, is_file: bool = False) -> Iterator[bool]:
     """Try to lock a directory or file for the block; yield whether that succeeded.
 
-    Processes hold a lock on the shared memory that they own or read, and lose it when they die.
-    So the cleanup can tell that a directory has no living owner, or a file no reader. This
-    never waits.
+    Success means that a directory has no living owner, or a file no reader. This never waits.
     """
     try:
         fd = os.open(path, os.O_RDONLY) if is_file else open_directory(path)
@@ -287,8 +285,7 @@ def _remove_unread(arena: Path) -> None:
 def _remove_old(directory: Path) -> None:
     """Free the shared memory left by earlier clusters whose processes were all killed.
 
-    Their directories lie beside `directory`, which is this cluster's and stays. One is deleted
-    only if it is this user's, unlocked, and older than `NEWBORN_S`.
+    Their directories lie beside `directory`, which is this cluster's and stays.
     """
     prefix = directory.name.partition("-")[0]
     for path in directory.parent.glob(f"{prefix}-*"):

@@ -39,17 +39,11 @@ class Strangers:
         return bool(self._heard_bytes)
 
     def add(self, fd: int) -> None:
-        """Start to watch a new connection, whose peer has not authenticated yet.
-
-        It counts towards the limits, and may be closed, until `remove` is called for `fd`.
-        """
+        """Start to watch a new connection, whose peer has not authenticated yet."""
         self._heard_bytes[fd] = 0
 
     def remove(self, fd: int) -> None:
-        """Stop watching the connection `fd`, because it has closed or has authenticated.
-
-        An unknown `fd` is ignored.
-        """
+        """Stop watching the connection `fd`, because it has closed or has authenticated."""
         self._heard_bytes.pop(fd, None)
 
     def heard(self, fd: int) -> None:
@@ -61,19 +55,12 @@ class Strangers:
             self._heard_bytes[fd] = received_bytes(fd)
 
     def limit_count(self) -> None:
-        """Close the oldest unauthenticated connections while more than `COUNT_MAX` are open.
-
-        Each takes memory, so a flood of them could exhaust the controller.
-        """
+        """Close the oldest unauthenticated connections while more than `COUNT_MAX` are open."""
         while len(self._heard_bytes) > COUNT_MAX:
             self._close(next(iter(self._heard_bytes)))
 
     def limit_bytes(self, now_s: float) -> None:
-        """Close unauthenticated connections while their incomplete messages exceed a limit.
-
-        The largest go first, until the sum is within `BYTES_MAX`. The time `now_s` limits this
-        check to one per `CHECK_PERIOD_S`.
-        """
+        """Close unauthenticated connections while their incomplete messages exceed a limit."""
         if now_s < self._check_s:
             return
         self._check_s = now_s + CHECK_PERIOD_S

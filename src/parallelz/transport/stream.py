@@ -46,11 +46,7 @@ _HEADER_BYTES, _pack_header, _unpack_header = HEADER.size, HEADER.pack, HEADER.u
 
 
 def header_of(frames: Sequence[WireFrame]) -> bytes:
-    """Return the bytes that precede a message on a Unix socket: its frames' count and sizes.
-
-    The socket is a plain stream of bytes, so the reader needs them to find where each frame
-    ends.
-    """
+    """Return the bytes that precede a message on a Unix socket: its frames' count and sizes."""
     count = len(frames) - 1
     sizes = struct.pack(f"<{count}Q", *map(size_of, frames[1:]))
     return HEADER.pack(size_of(frames[0]), count) + sizes
@@ -58,9 +54,6 @@ def header_of(frames: Sequence[WireFrame]) -> bytes:
 
 class MessageReader:
     """Reassembles whole messages from the bytes that arrive on one Unix socket.
-
-    A read may end in the middle of a message, or contain several. Pass each to `feed`, which
-    keeps the incomplete rest for the next call.
 
     Attributes
     ----------
@@ -144,8 +137,7 @@ class MessageReader:
     def _fill_frames(self, data: memoryview) -> int:
         """Copy received bytes into the current message's frames; return how many were used.
 
-        The remaining bytes belong to the next message. Each frame gets its own memory. If there
-        is none, a placeholder replaces the frame; for the first frame, this raises MemoryError.
+        The remaining bytes belong to the next message.
         """
         start = 0
         while self._sizes:
@@ -173,11 +165,7 @@ class MessageReader:
 
 
 def _memory_for(nbytes: int) -> memoryview:
-    """Allocate `nbytes` for an incoming frame; return an empty view if memory is short.
-
-    The reader can then skip a buffer that is too large and mark it as missing, instead of
-    losing the whole connection.
-    """
+    """Allocate `nbytes` for an incoming frame; return an empty view if memory is short."""
     try:
         return new_block(nbytes)
     except (OSError, MemoryError):
@@ -308,10 +296,7 @@ class Stream:
         return True
 
     def append(self, frames: Sequence[WireFrame]) -> None:
-        """Add a message and its header to the unsent bytes, without copying or sending it.
-
-        It then goes out after the earlier messages, when `send_rest` finds room in the socket.
-        """
+        """Add a message and its header to the unsent bytes, without copying or sending it."""
         self.unsent.append(memoryview(header_of(frames)))
         for frame in frames:
             pieces: Sequence[Frame] = frame.pieces if isinstance(frame, Pieces) else [frame]
@@ -320,8 +305,7 @@ class Stream:
     def send_rest(self) -> bool:
         """Send queued bytes as far as the socket accepts them; return whether all are sent.
 
-        This continues a `send` that found the socket full. It never blocks, so call it again
-        when the socket is writable.
+        This never blocks, so call it again when the socket is writable.
         """
         unsent = self.unsent
         while unsent:
@@ -363,9 +347,5 @@ class Stream:
 
 
 def new_buffer() -> memoryview:
-    """Return a scratch buffer of `READ_BYTES` into which a `Stream` reads from its socket.
-
-    It is reused for each read, which saves an allocation. All streams of one thread can share
-    one.
-    """
+    """Return a scratch buffer of `READ_BYTES` into which a `Stream` reads from its socket."""
     return memoryview(bytearray(READ_BYTES))

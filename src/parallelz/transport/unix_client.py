@@ -75,9 +75,7 @@ class UnixClient:
     def tick(self, now_s: float, owner: LinkEnd[Any]) -> None:
         """Try to connect to the controller, or if connected, check whether it is frozen.
 
-        Call this when the time `now_s` reaches `due_s`. A Unix socket has no heartbeats, so a
-        controller that stays stopped is disconnected here. `owner` is the link that uses this
-        connection, and is told of each change.
+        Call this when `now_s` reaches `due_s`. `owner` is told of each change.
         """
         if self._is_lost:
             self._is_lost = False
@@ -153,8 +151,7 @@ class UnixClient:
         """Return at most `count_max` messages from the controller, without waiting.
 
         Further ones are kept in `left` for the next call. Without a connection, this tries to
-        reconnect. `owner` is the link that uses this connection, and is told when it breaks or
-        is back.
+        reconnect.
         """
         if self.left:
             return [self.left.popleft() for _ in range(min(count_max, len(self.left)))]
@@ -214,10 +211,7 @@ class UnixClient:
             raise
 
     def _leave_rest(self, stream: Stream) -> None:
-        """Start a thread that sends what the socket has not accepted yet.
-
-        The caller can then go on, for example with its next task, while the controller is slow.
-        """
+        """Start a thread that sends what the socket has not accepted yet."""
         self._rest_thread = threading.Thread(
             target=self._send_rest, args=(stream,), name="parallelz-rest", daemon=True
         )

@@ -144,9 +144,7 @@ class UnixServer:
     def take_events(self, events: Iterable[tuple[int, int]]) -> list[int]:
         """Act on the (descriptor, event mask) pairs that the controller's epoll has reported.
 
-        This accepts connections, continues unfinished sends, marks connections as `ready` to
-        read, and notices dead peers. Return the descriptors that are not this server's, such as
-        ZeroMQ's, for the caller to handle.
+        Return the descriptors that are not this server's, such as ZeroMQ's.
         """
         others: list[int] = []
         for fd, event in events:
@@ -285,8 +283,7 @@ class UnixServer:
         """Read once from a peer's connection, and add the complete messages to `arrived`.
 
         Return whether reading again may bring more. The first message only names the link,
-        ``bulk`` or ``control``. A connection that has ended, or begins with anything else, is
-        closed.
+        ``bulk`` or ``control``.
         """
         try:
             messages = line.stream.receive()

@@ -191,8 +191,7 @@ class ValueFiles:
         Otherwise return a descriptor that locks it, as `claim` does. `bytes_max` is the limit
         for values in memory.
 
-        The depot needs this to go on storing values after something has deleted its directory,
-        as systemd does at a logout.
+        For example, systemd deletes the directory at a logout.
         """
         if all(os.path.lexists(self.directory / name) for name in ("id", "used", *_TIERS)):
             return None
@@ -205,10 +204,7 @@ class ValueFiles:
         return fd
 
     def touch(self) -> None:
-        """Mark this host's data directories as in use, so that others do not remove them.
-
-        Only the depot, which serves that data, calls this, and it does so regularly.
-        """
+        """Mark this host's data directories as in use, so that others do not remove them."""
         with contextlib.suppress(OSError):
             os.utime(self.directory)
             os.utime(self._disk)  # it exists once something was spilled
@@ -241,9 +237,6 @@ class ValueFiles:
         """Lock the file with the usage, and yield its numbers as a list to be changed.
 
         They are the limit of memory, the bytes in memory, and the bytes on disk.
-
-        The processes that store values on this host share these numbers, which decide whether a
-        new value still fits into memory.
         """
         with open(self._used, "r+b", buffering=0) as file:
             lock(file.fileno())
@@ -338,11 +331,7 @@ class ValueFiles:
         return [marker.encode() for marker in markers]
 
     def abandon(self, partial: PartialFile) -> None:
-        """Delete and close the unfinished file of a value that will not be completed.
-
-        Call this when writing has failed or was cancelled, so that the reserved space is free
-        again for other values on this host.
-        """
+        """Delete and close the unfinished file of a value that will not be completed."""
         self._unlink(partial.temporary)
         os.close(partial.fd)
 
@@ -384,10 +373,7 @@ class ValueFiles:
         return sizes
 
     def destroy(self) -> None:
-        """Delete all large values of the cluster on this host, in memory and on disk.
-
-        The files would otherwise outlive it and keep their space.
-        """
+        """Delete all large values of the cluster on this host, in memory and on disk."""
         _destroy(self.directory)
         if is_usable(self._disk):  # the link to it may have been removed
             _destroy(self._disk)
@@ -448,8 +434,7 @@ class ValueFiles:
 def vanished_keys(buffers: Iterable[Buffer]) -> set[str]:
     """Return the keys of the large values among `buffers` whose files were not found.
 
-    `buffers` come from `ValueFiles.open_values`. An engine checks this after a task has failed:
-    if an input had vanished, it reports the loss and asks for the task to run again.
+    `buffers` come from `ValueFiles.open_values`.
     """
     holders = (each.holder for each in buffers if isinstance(each, SharedBuffer))
     return {holder.key for holder in holders if isinstance(holder, _Vanished)}

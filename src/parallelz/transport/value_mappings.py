@@ -35,11 +35,7 @@ class Mappings:
         self._kept: dict[tuple[str, int], _Kept] = {}  # by key and inode
 
     def views(self, file: ValueFile, refs: Sequence[SharedRef]) -> list[memoryview]:
-        """Return writable, copy-on-write views of the buffers `refs` in a large value's file.
-
-        Mapping a large file is slow. So an earlier mapping is used again if nothing refers to
-        it any more, and no task has written to it.
-        """
+        """Return writable, copy-on-write views of the buffers `refs` in a value's file."""
         kept = self._kept.pop(file.identity, None)  # so that no other thread gets it meanwhile
         if kept is None:  # most values are read once, and their memory should be free at once
             views, kept = MappedFile.own_views(file, refs), _Kept()
@@ -63,11 +59,7 @@ class Mappings:
             self._kept.pop(identity, None)
 
     def expire(self) -> None:
-        """Drop the kept memory mappings of values that were not read since the last call.
-
-        Calling this regularly keeps an engine from holding on to memory that it no longer
-        needs.
-        """
+        """Drop the kept memory mappings of values that were not read since the last call."""
         for identity, kept in self._kept.copy().items():
             if not kept.is_recent:
                 self._kept.pop(identity, None)
@@ -75,10 +67,7 @@ class Mappings:
 
 
 class ValueFile(MappedFile):
-    """The open file of a large input on this host, from which an engine's tasks read it.
-
-    `mappings` lets successive tasks reuse one memory mapping of the file.
-    """
+    """The open file of a large input on this host, from which an engine's tasks read it."""
 
     def __init__(self, fd: int, key: str, mappings: Mappings) -> None:
         super().__init__(fd)
@@ -87,10 +76,6 @@ class ValueFile(MappedFile):
         self._mappings = mappings
 
     def own_views(self, refs: Sequence[SharedRef]) -> list[memoryview]:
-        """Return a private, writable view of each part of this file that `refs` name.
-
-        The views are copy-on-write, so a task may change its input without affecting other
-        readers.
-        """
+        """Return a private, writable view of each part of this file that `refs` name."""
         may_keep = SHOWS_WRITTEN_PAGES and self.nbytes in BYTES_RANGE
         return self._mappings.views(self, refs) if may_keep else super().own_views(refs)

@@ -79,25 +79,15 @@ class Attempts:
 
     @property
     def url(self) -> str:
-        """The controller's address to which the peer should be connecting at the moment.
-
-        `next` moves on to another one.
-        """
+        """The controller's address to which the peer should be connecting at the moment."""
         return self._urls[self._index]
 
     def is_of_another(self, url: str) -> bool:
-        """Return whether `url` is an address of the controller other than the one being tried.
-
-        A late socket event from such an address is ignored, so that it does not count for the
-        current attempt.
-        """
+        """Return whether `url` is another address of the controller than the current one."""
         return url in self._urls and url != self.url  # libzmq may write names as numbers
 
     def succeeded(self) -> None:
-        """Record that the right controller has answered, and keep this address for good.
-
-        Earlier failures to exchange keys are forgotten.
-        """
+        """Record that the right controller has answered, and keep this address for good."""
         self._failures.clear()
         self._is_hopeless = False
         self.over_s = math.inf
@@ -111,11 +101,7 @@ class Attempts:
         return self.over_s < math.inf and self._index + 1 < len(self._urls)
 
     def next(self, now_s: float) -> str:
-        """Give up on the controller's current address, and return the next one to try.
-
-        Its deadline `over_s` counts from `now_s`. After the last address comes the first again,
-        with twice the timeout, up to `TIMEOUT_MAX_S`.
-        """
+        """Give up on the controller's current address, and return the next one to try."""
         self._index += 1
         if self._index == len(self._urls):
             self._index = 0
@@ -128,8 +114,6 @@ class Attempts:
 
         Parameters
         ----------
-        now_s
-            The time.
         is_denied
             Whether the controller said that our key is not allowed. Otherwise it only closed
             the connection, which also happens while a controller is ending.
@@ -154,11 +138,6 @@ class ZmqClient:
     """A peer's ZeroMQ connection to the controller, for other hosts and tunnels.
 
     It tries the controller's addresses in turn until one answers, and reconnects after a break.
-
-    Parameters
-    ----------
-    endpoint
-        The addresses to try, and the keys for them.
 
     Attributes
     ----------
@@ -202,8 +181,7 @@ class ZmqClient:
     ) -> Iterator[tuple[Frame, list[WireFrame]]]:
         """Yield at most `count_max` messages from the controller, without waiting.
 
-        Each is a pair of the encoded envelope and its large buffers. First, this tells `owner`,
-        the link that uses this connection, whether it has connected, broken or been refused.
+        First, this tells `owner` whether the connection was made, has broken or was refused.
         """
         if not self._is_quiet:
             self._watch_connection(owner)
@@ -262,10 +240,7 @@ class ZmqClient:
         return self._attempts.over_s
 
     def tick(self, now_s: float, owner: LinkEnd[Any]) -> None:
-        """Switch to the controller's next address if the current one has not answered in time.
-
-        `owner` is the link that uses this connection; it then says hello again.
-        """
+        """Switch to the controller's next address if this one has not answered in time."""
         if now_s >= self.due_s:
             self._try_next(owner)
 

@@ -18,8 +18,7 @@ from parallelz.transport.login.multiplexer import Multiplexer, Stream
 def main(incoming: IO[bytes], outgoing: IO[bytes]) -> None:
     """Run the agent, which serves a remote program's function calls over an SSH login.
 
-    `incoming` and `outgoing` are the pipes of the login. Each call runs in its own thread. When
-    the login ends, this exits the process, even if calls are still running.
+    Each call runs in its own thread. When the login ends, this exits the process.
     """
     Multiplexer(incoming, outgoing, answer).run()
     os._exit(0)  # other threads may still be in calls that nobody waits for

@@ -52,11 +52,7 @@ class Reply(msgspec.Struct):
         return cls(text, f"{kind.__module__}:{kind.__qualname__}")
 
     def result(self, host: str) -> Any:  # noqa: ANN401
-        """Return the value of the remote call, or raise its error in this process.
-
-        The error's text starts with ``on <host>:``, so that the user sees where it happened. If
-        its class cannot be rebuilt here, it becomes a ClusterError.
-        """
+        """Return the value of the remote call, or raise its error in this process."""
         if not self.error:
             return self.value
         kind, text = pkgutil.resolve_name(self.error), f"on {host}: {self.value}"
@@ -70,8 +66,8 @@ class Reply(msgspec.Struct):
 def encode(message: object) -> bytes:
     """Serialize a call or a reply with msgpack, for sending through an SSH login.
 
-    Paths, mappings and numpy's numbers are converted to plain data. For an object that cannot
-    be converted, raise ClusterError, which tells the user what types an option may have.
+    Paths, mappings and numpy's numbers are converted to plain data. Raise ClusterError for an
+    object that cannot be converted.
     """
     return msgspec.msgpack.encode(message, enc_hook=_plain)
 

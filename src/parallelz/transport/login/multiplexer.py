@@ -29,10 +29,7 @@ def in_thread(function: Callable[..., object], *args: object) -> threading.Threa
 
 
 def write_all(pipe: IO[bytes], data: bytes) -> None:
-    """Write all of `data` to an unbuffered pipe, blocking until that is done.
-
-    A single `write` may accept only a part, and the other end would get a truncated message.
-    """
+    """Write all of `data` to an unbuffered pipe, blocking until that is done."""
     rest = memoryview(data)
     while rest:
         rest = rest[pipe.write(rest) :]
@@ -127,8 +124,7 @@ class Multiplexer:
     def open(self, first_message: bytes) -> Stream:
         """Open another stream to the other end of the SSH login, and send `first_message`.
 
-        Each remote call gets its own stream, so that calls do not wait for each other. If the
-        pipes have broken, the returned stream has already ended.
+        If the pipes have broken, the returned stream has already ended.
         """
         with self._lock:
             stream = self._add(self._last_number + 1)

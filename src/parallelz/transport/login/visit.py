@@ -32,8 +32,7 @@ _logins: list[_Login] = []
 class Disconnected(ClusterError):
     """The error for an SSH login that has broken, for example because the network is down.
 
-    Unlike after `LoginRefused`, a later attempt may succeed without the user's help, so callers
-    retry.
+    Unlike after `LoginRefused`, a later attempt may succeed without the user's help.
     """
 
 
