@@ -69,11 +69,8 @@ class Debugging:
     def take(self, order: TellDebugger) -> bool:
         """Pass input from the user at a client to the debugger of the running task.
 
-        `order` is a typed line, for example, or a request to attach. If its task has ended
-        meanwhile, tell the client that the debugger is closed.
-
-        Return True if the user wants to interrupt a debugger command. The caller, the I/O
-        thread, must then send SIGINT to the main thread.
+        Return True if the user wants to interrupt a debugger command. The caller must then send
+        SIGINT to the main thread.
         """
         talk = self._remote_io
         if order.what == "seen" and order.text.isdecimal():
@@ -119,9 +116,6 @@ class Debugging:
     def post_mortem(self, failed_id: str, theme: str) -> str:
         """Let the user at a client inspect the frames of a task that has failed earlier.
 
-        The client submits a special task that calls this, and talks to the debugger through
-        that task until the user quits.
-
         Parameters
         ----------
         failed_id
@@ -145,9 +139,7 @@ class Debugging:
     def stop_at_error(self, error: BaseException) -> None:
         """Open the debugger on the error that is about to end the running task.
 
-        This implements ``%pdb on`` for engines: the user at the client can inspect the frames
-        before the task fails. If nobody has responded to an earlier stop, do nothing for the
-        tasks that the client had submitted by then.
+        This implements ``%pdb on`` for engines.
         """
         task_id = output.task_id
         if task_id is not None and self._is_attended(task_id):
@@ -200,9 +192,7 @@ class Debugging:
     def _wait_for_user(self, talk: RemoteIO, where: str) -> bool:
         """Wait for a user to attach to a stopped task; return False if nobody does in time.
 
-        The task then continues, and the client's tasks that are already submitted skip their
-        breakpoints. Otherwise each of a thousand tasks would wait. `talk` is the stream to the
-        client, and `where` names the function and line of the stop.
+        `where` names the function and line of the stop.
         """
         if not self._is_attended(talk.task_id):  # another thread has waited already
             return False

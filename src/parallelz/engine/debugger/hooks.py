@@ -36,10 +36,7 @@ def _on_breakpoint(*args: object, **kwargs: object) -> object:
 
 
 def set_trace(frame: FrameType | None = None, *_: object, **__: object) -> None:
-    """Stop the calling function in the worker's debugger, which the user can reach.
-
-    If `frame` is given, stop there instead. Other arguments are ignored.
-    """
+    """Stop the calling function in the worker's debugger, which the user can reach."""
     _stoppers[0](frame if isinstance(frame, FrameType) else sys._getframe(1))
 
 

@@ -78,8 +78,7 @@ class RemoteIO(io.TextIOBase):
     def wait_for_user(self, where: str, timeout_s: float) -> bool:
         """Tell the client that a task has stopped; return whether a user attaches in time.
 
-        This blocks the task for up to `timeout_s`, so that a breakpoint that nobody watches
-        does not hold the engine forever. `where` names the function and line of the stop.
+        `where` names the function and line of the stop.
         """
         self._is_announced = True
         self._say("stopped", where)
@@ -103,11 +102,7 @@ class RemoteIO(io.TextIOBase):
         return self.is_open
 
     def leave(self) -> None:
-        """Tell the client that the debugger has closed, and send its last output.
-
-        Call this when the user continues or quits, so that the client stops waiting for another
-        prompt. Do nothing if no user is attached.
-        """
+        """Tell the client that the debugger has closed, and send its last output."""
         if self.is_open:
             self.is_open = False
             self._say_closed(self._take_written())
@@ -115,8 +110,7 @@ class RemoteIO(io.TextIOBase):
     def report_end(self) -> None:
         """Tell the client that the debugger is closed, if it still thinks the task is stopped.
 
-        The engine calls this after a debugged task has ended, because an interrupt may have
-        prevented the usual message.
+        An interrupt may have prevented the usual message.
         """
         if self._is_announced:
             self._say_closed()
@@ -159,8 +153,7 @@ class RemoteIO(io.TextIOBase):
     def write(self, text: str) -> int:
         """Buffer output of the debugger, which the client gets with the next prompt.
 
-        Very long output is shortened, so that a loop that prints cannot fill the memory. Return
-        the length of `text`, as files do.
+        Very long output is shortened, so that a loop that prints cannot fill the memory.
         """
         self._written.append(text)
         self._length += len(text)

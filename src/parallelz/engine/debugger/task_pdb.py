@@ -98,20 +98,12 @@ class TaskDebugger(Pdb):
                     self.set_colors(names[name.lower()])  # type: ignore[no-untyped-call]
 
     def set_continue(self) -> None:
-        """Let the stopped task run on, as the debugger's ``continue`` command does.
-
-        Also tell the client that the debugger has closed, so that it waits for no further
-        prompt.
-        """
+        """Let the stopped task run on, as the debugger's ``continue`` command does."""
         super().set_continue()
         self._remote_io.leave()
 
     def set_quit(self) -> None:
-        """End the task, or the post-mortem of a failed one, for the ``quit`` command.
-
-        Also tell the client that the debugger has closed, so that it waits for no further
-        prompt.
-        """
+        """End the task, or the post-mortem of a failed one, for the ``quit`` command."""
         super().set_quit()
         self._remote_io.leave()
 
@@ -125,11 +117,7 @@ class TaskDebugger(Pdb):
         self.set_continue()
 
     def stop_here(self, frame: FrameType) -> bool:
-        """Return whether stepping should stop in a frame; never in the code of parallelz.
-
-        This way the user steps only through the task. If they step out of the task's function,
-        the debugger closes and the engine carries on.
-        """
+        """Return whether stepping should stop in a frame; never in the code of parallelz."""
         if is_ours(frame):
             if is_below_task(frame):
                 self.set_continue()  # the task has returned
@@ -137,11 +125,7 @@ class TaskDebugger(Pdb):
         return bool(super().stop_here(frame))  # type: ignore[no-untyped-call]
 
     def get_stack(self, f: FrameType | None, t: TracebackType | None) -> tuple[Stack, int]:
-        """Return the stack from the task's function on, and the index of the current frame.
-
-        The engine's frames that have called the task are left out, so that commands such as
-        ``where`` and ``up`` do not lead the user into them.
-        """
+        """Return the stack from the task's function on, and the index of the current frame."""
         stack, index = super().get_stack(f, t)  # type: ignore[no-untyped-call]
         users = (number for number, (frame, _) in enumerate(stack) if not is_ours(frame))
         first = next(users, 0)
@@ -175,11 +159,7 @@ class TaskDebugger(Pdb):
 
 
 def _place_of(frame: FrameType | None, error: BaseException | TracebackType | None) -> str:
-    """Return a text that tells the user where a task has stopped in the debugger.
-
-    An example is ``fit, model.py:12``. For an exception, it names the line that has raised it,
-    as in ``ValueError in fit, model.py:12``. It is "" if no frame is known.
-    """
+    """Return a text that tells the user where a task has stopped in the debugger."""
     line, reason = 0 if frame is None else frame.f_lineno, ""
     if isinstance(error, BaseException) and error.__traceback__ is not None:
         *_, (frame, line) = traceback.walk_tb(error.__traceback__)

@@ -22,9 +22,6 @@ from parallelz.system.python import internals
 def leave(error: BaseException | None = None) -> NoReturn:
     """End this process with the exit status that Python would use.
 
-    This is for a process that the user's code has forked, when it leaves that code. Otherwise
-    it would go on as a second copy of the worker.
-
     Functions that this process registered with `atexit` run. Those of the engine do not,
     because they would clean up what the engine still needs.
 
@@ -49,11 +46,7 @@ def leave(error: BaseException | None = None) -> NoReturn:
 
 
 def _status_after(error: BaseException | None) -> int:
-    """Return the exit status for a process that a task has forked, and print its error.
-
-    The process thus ends like an ordinary Python program: with 0 if `error` is None, with the
-    code of a `SystemExit`, and otherwise with a traceback and 1.
-    """
+    """Return the exit status for a process that a task has forked, and print its error."""
     if error is None:
         return 0
     if not isinstance(error, SystemExit):

@@ -31,18 +31,14 @@ class FreedMemory:
         self._limit_bytes = 0  # beyond it, the process has grown
 
     def note_task(self) -> None:
-        """Record that a task has run, so that `tick` gives freed memory back to the system.
-
-        Without a new task, `tick` does nothing, so an idle engine spends no time on that.
-        """
+        """Record that a task has run, so that `tick` gives freed memory back to the system."""
         self._has_run = True
 
     def tick(self, now_s: float) -> float:
         """Give the memory that tasks have freed back to the operating system, if that is due.
 
-        It is due if a task has run since the last time, and a pause has passed that keeps the
-        cost low. Return the monotonic time at which to call this again, or infinity if nothing
-        is pending.
+        Return the monotonic time at which to call this again, or infinity if nothing is
+        pending.
         """
         if not self._has_run:
             return math.inf

@@ -50,10 +50,7 @@ class SignalHandlers:
         self._seen = tuple(map(getsignal, NUMBERS))
 
     def _guarded(self, handler: Handler, number: int, frame: FrameType | None) -> None:
-        """Call a signal handler that a task has installed; between tasks, only log its error.
-
-        During a task, the error propagates.
-        """
+        """Call a task's signal handler; between tasks, only log its error."""
         try:
             handler(number, frame)
         except BaseException:

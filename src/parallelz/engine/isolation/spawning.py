@@ -86,9 +86,7 @@ def receive(modules: Modules, data: bytes, buffers: list[bytes]) -> str:
 def fill(namespace: dict[str, object]) -> None:
     """Put the user's functions and classes into the main module of a spawned process.
 
-    A process that a task starts with `multiprocessing` has no script to import them from. So
-    they are unpickled from the start-up data that `receive` has stored. `namespace` is the
-    globals of that main module.
+    `namespace` is the globals of that module.
     """
     set_namespace(namespace)
     importable.started_s = time.time()

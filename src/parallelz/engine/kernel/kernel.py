@@ -112,12 +112,7 @@ class EngineKernel(Kernel):  # type: ignore[misc]
         allow_stdin: bool = False,  # noqa: FBT001, FBT002
         **_: object,
     ) -> Reply:
-        """Run a cell of an attached notebook on the engine, and return Jupyter's reply.
-
-        The cell runs in the main thread between two tasks, and its output is sent while it
-        runs. If it has to wait for a task, the user is told so. If it fails, the cells that are
-        queued behind it are usually aborted.
-        """
+        """Run a cell of an attached notebook on the engine, and return Jupyter's reply."""
         self._allow_stdin = allow_stdin
         shown = CellOutput()
         self._cell = cell = MainThreadCall(
@@ -185,11 +180,7 @@ class EngineKernel(Kernel):  # type: ignore[misc]
             self._engine.interrupt_call(self._cell)
 
     async def do_complete(self, code: str, cursor_pos: int) -> Reply:
-        """Answer a Jupyter frontend's request for tab completion, from the engine's variables.
-
-        If the engine is busy with a task, reply with no matches, so that the frontend does not
-        hang.
-        """
+        """Answer a frontend's request for tab completion, from the engine's variables."""
         nothing = {"matches": [], "cursor_start": cursor_pos, "cursor_end": cursor_pos}
         usual: Reply = {"status": "ok", "metadata": {}, **nothing}
         return await self._answer(partial(_complete, code, cursor_pos), usual)
@@ -201,11 +192,7 @@ class EngineKernel(Kernel):  # type: ignore[misc]
         detail_level: int = 0,
         omit_sections: Collection[str] = (),
     ) -> Reply:
-        """Answer a Jupyter frontend's request for help on the name at the cursor (Shift-Tab).
-
-        If the engine is busy with a task, reply that nothing was found, so that the frontend
-        does not hang.
-        """
+        """Answer a frontend's request for help on the name at the cursor (Shift-Tab)."""
         usual: Reply = {"status": "ok", "found": False, "data": {}, "metadata": {}}
         ask = partial(_inspect, code, cursor_pos, detail_level, omit_sections)
         return await self._answer(ask, usual)
@@ -276,10 +263,7 @@ class AttachedKernel:
         return self._thread.is_alive() and not self._over.is_set()
 
     def close(self) -> None:
-        """Stop the Jupyter kernel's thread, which disconnects all notebooks and consoles.
-
-        Wait up to two seconds for the thread.
-        """
+        """Stop the Jupyter kernel's thread, which disconnects all notebooks and consoles."""
         with contextlib.suppress(RuntimeError):  # the loop has ended already
             self._loop.call_soon_threadsafe(self._over.set)
         self._thread.join(END_TIMEOUT_S)
@@ -363,11 +347,7 @@ def _run_cell(
 
 
 def _failure_of(error: BaseException) -> Reply:
-    """Return the name, message and traceback of a cell's error, as Jupyter displays them.
-
-    The traceback leaves out the leading frames of parallelz and IPython, so that it starts in
-    the user's own lines. A hint about the likely cause is added if there is one.
-    """
+    """Return the name, message and traceback of a cell's error, as Jupyter displays them."""
     add_hint(error)
     info, _ = describe(error, files_to_skip())
     lines = info.traceback.splitlines()
@@ -405,8 +385,7 @@ def _complete(code: str, cursor_pos: int) -> Reply:
 def _inspect(code: str, cursor_pos: int, detail: int, omitted: Collection[str]) -> Reply:
     """Return the documentation of the name at the cursor, as a reply to a Jupyter frontend.
 
-    The name is looked up among the engine's variables. A `detail` of 1 adds the source, and
-    `omitted` names sections to leave out.
+    A `detail` of 1 adds the source, and `omitted` names sections to leave out.
     """
     name = token_at_cursor(code, cursor_pos)
     options = {"omit_sections": omitted} if omitted else {}  # IPython 7 lacks the keyword

@@ -16,10 +16,8 @@ STREAMS = ("stdout", "stderr")
 class CellOutput:
     """Buffers the output of an attached notebook's cell, or of a widget, on this engine.
 
-    For a cell, the thread of the Jupyter kernel takes the output, in order and many times per
-    second, and sends it to the notebook. Any thread may add something. There is no lock,
-    because a process that the cell forks could find it locked forever. `on_news` is called
-    after each addition.
+    Any thread may add something. There is no lock, because a process that the cell forks could
+    find it locked forever. `on_news` is called after each addition.
     """
 
     def __init__(self, on_news: Callable[[], object] = lambda: None) -> None:

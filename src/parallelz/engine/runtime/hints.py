@@ -21,13 +21,7 @@ last_lines: list[Callable[[], str]] = [str]
 
 
 def add_hint(error: BaseException) -> None:
-    """Add a note to a task's error that explains a likely cause, and what to do.
-
-    Code that works in the user's program may fail on an engine, for example if that lacks a
-    module, has another working directory, or has replaced an engine with pushed variables. The
-    error of a failed subprocess gets its last lines of output. Errors without a known cause
-    stay as they are.
-    """
+    """Add a note to a task's error that explains a likely cause, and what to do."""
     if (resources := inheriting.resources()) is not None:
         resources.add_hint(error)
     if isinstance(error, ModuleNotFoundError) and isinstance(error.name, str):
@@ -84,11 +78,7 @@ def _add_module_hint(error: ModuleNotFoundError, name: str) -> None:
 
 
 def working_directory() -> str:
-    """Return the working directory, or "a directory that was deleted" if it is gone.
-
-    Unlike `os.getcwd`, this does not raise, so it is safe while a hint is added to a task's
-    error.
-    """
+    """Return the working directory, or "a directory that was deleted" if it is gone."""
     try:
         return os.getcwd()
     except OSError:

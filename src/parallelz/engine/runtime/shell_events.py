@@ -52,10 +52,7 @@ class TaskEvents:
         self._enable_at(sys.modules["matplotlib.backend_bases"].FigureManagerBase, "__init__")
 
     def _enable_at(self, owner: object, name: str) -> None:
-        """Wrap a method of `owner`, so that a call triggers ``post_execute`` after the task.
-
-        The wrapped methods, such as the one that creates a figure, show when it is needed.
-        """
+        """Wrap a method of `owner`, so that a call triggers ``post_execute`` after the task."""
         method = getattr(owner, name)
 
         @functools.wraps(method)
@@ -80,10 +77,7 @@ class TaskEvents:
             self._after_task.pop()
 
     def _has_effect(self) -> bool:
-        """Return whether IPython's event ``post_execute`` is still needed after tasks.
-
-        It is while a figure is open, or a callback other than those for figures is registered.
-        """
+        """Return whether IPython's event ``post_execute`` is still needed after tasks."""
         open_figures = getattr(sys.modules.get("matplotlib.pyplot"), "get_fignums", list)
         homes = (getattr(k, "__module__", "") for k in self._shell.events.callbacks[_EVENT])
         return bool(open_figures()) or not all(

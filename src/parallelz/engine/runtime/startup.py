@@ -62,11 +62,7 @@ def run_startup(main: Main, options: EngineOptions) -> None:
 
 
 def _import_named(name: str) -> None:
-    """Import a module that the user has named in `preload`, while the engine starts.
-
-    Any `Exception` becomes an ImportError that says "cannot preload", so the user knows which
-    option caused it. A module that the engine has inherited is not imported again.
-    """
+    """Import a module that the user has named in `preload`, while the engine starts."""
     try:
         import_named(name)
     except Exception as error:

@@ -127,10 +127,7 @@ def _job_age_s() -> float:
 
 
 def _slurm_end_s() -> float:
-    """Return the Unix time at which Slurm will end this job; 0 if that is unknown.
-
-    It comes from ``SLURM_JOB_END_TIME``, or from ``squeue`` if Slurm is too old to set that.
-    """
+    """Return the Unix time at which Slurm will end this job; 0 if that is unknown."""
     text = os.environ.get("SLURM_JOB_END_TIME", "")  # since Slurm 23.02
     if not text and (job_id := os.environ.get("SLURM_JOB_ID")):
         with contextlib.suppress(OSError, subprocess.TimeoutExpired):

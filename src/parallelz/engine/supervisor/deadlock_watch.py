@@ -59,10 +59,7 @@ class DeadlockWatch:
         self._waits: dict[int, tuple[list[str], float]] = {}  # and since when, by pid
 
     def tick(self, children: Iterable[Watched], now_s: float) -> float:
-        """Kill the workers that are deadlocked; return the monotonic time of the next check.
-
-        The parent's loop may call this at any time, but it checks only once per second.
-        """
+        """Kill the workers that are deadlocked; return the monotonic time of the next check."""
         if now_s >= self._due_s:
             self._due_s = now_s + PERIOD_S
             before, self._waits = self._waits, {}

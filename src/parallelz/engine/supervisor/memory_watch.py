@@ -37,8 +37,7 @@ class MemoryWatch:
     def tick(self, children: Collection[Child], now_s: float) -> float:
         """Kill the engines that, with their subprocesses, use more memory than the limit.
 
-        The supervisor's loop calls this, and it measures at most twice per second. Return the
-        monotonic time of the next check, or infinity if there is no limit.
+        Return the monotonic time of the next check, or infinity if there is no limit.
         """
         if now_s >= self._due_s:
             self._due_s = now_s + CHECK_PERIOD_S

@@ -93,8 +93,8 @@ class ActorTable:
     def end(self, actor_id: TaskId, error: BaseException | None = None) -> None:
         """Remove an actor that was closed or could not be created, and tell the controller.
 
-        Later calls of the actor raise `error`, which is what its constructor raised, or else an
-        error that says that it is closed.
+        Later calls raise `error`, which is what its constructor raised, or else an error that
+        says that it is closed.
         """
         self._ended.pop(actor_id, None)
         if (actor := self.open.pop(actor_id, None)) is not None:

@@ -35,8 +35,7 @@ class Garbage:
     def collect_if_grown(self, size: int, now_s: float) -> int:
         """Collect garbage if the process has grown by over 32 MiB; return its size in bytes.
 
-        Unless memory is short, this also waits for a pause after the last collection. `size` is
-        the size now, which is returned unchanged if no collection is due.
+        `size` is the size now, which is returned unchanged if no collection is due.
         """
         self._clean_bytes = min(self._clean_bytes, size)
         growth = size - self._clean_bytes
@@ -48,11 +47,7 @@ class Garbage:
         return self.collect() if is_due else size
 
     def collect(self) -> int:
-        """Free the reference cycles that tasks have left; return the process's size in bytes.
-
-        Later growth is measured from that size. The next routine collection waits 50 times as
-        long as this one took, so that collecting costs tasks little time.
-        """
+        """Free the reference cycles that tasks have left; return the process size in bytes."""
         cpu_s = time.thread_time()
         free_garbage()
         self._collect_s = time.monotonic() + PAUSE_FACTOR * (time.thread_time() - cpu_s)
@@ -63,8 +58,7 @@ class Garbage:
 def free_garbage() -> None:
     """Shrink this process by freeing the objects that nothing can reach any more.
 
-    Collecting is not enough, because the C allocator keeps freed memory for reuse. So this
-    also calls ``malloc_trim``, where available, to return that memory to the system.
+    Collecting is not enough, because the C allocator keeps freed memory for reuse.
     """
     gc.collect()
     find_malloc_trim()(0)

@@ -136,11 +136,7 @@ class Leak:
         self._step = 0
 
     def has_grown(self, size: int) -> bool:
-        """Return whether `size` exceeds the recorded size by over 1 % of the memory limit.
-
-        `size` is the engine's memory between two tasks, in bytes. Smaller growth counts as
-        noise, and not as a sign of a memory leak.
-        """
+        """Return whether `size` exceeds the recorded size by over 1 % of the memory limit."""
         return size > self._size + STEP_SHARE * self._limit
 
     def is_critical(self, size: int, passing_bytes: int) -> bool:
@@ -153,11 +149,7 @@ class Leak:
         return step > 0 and size + passing_bytes + 2 * step > self._limit
 
     def note(self, size: int) -> None:
-        """Record the engine's size, and by how much it has grown, if the growth is notable.
-
-        `is_critical` compares the next growth with this one, to tell a steady leak from data
-        that were loaded once.
-        """
+        """Record the engine's size, and by how much it has grown, if the growth is notable."""
         if self.has_grown(size):
             self._size, self._step = size, size - self._size
 
@@ -175,10 +167,7 @@ class Variables:
         after_step.append(self._end_step)
 
     def would_be_lost(self) -> bool:
-        """Return whether the engine has variables that its replacement would not get again.
-
-        Such an engine is not replaced for a memory leak, because later tasks may need them.
-        """
+        """Return whether the engine has variables that its replacement would not get again."""
         return not self._present() <= self._restored
 
     def _present(self) -> set[tuple[str, int]]:

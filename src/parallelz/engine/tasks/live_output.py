@@ -32,20 +32,12 @@ class LiveSender:
         self.due_s = math.inf
 
     def send_soon(self) -> None:
-        """Send the task's new output now, without waiting for more; called from any thread.
-
-        It skips the usual delay when a task that has changed widgets ends, because the client
-        is about to show them.
-        """
+        """Send the task's new output now, without waiting for more; called from any thread."""
         self.due_s = 0.0
         self._waker.wake()
 
     def note(self) -> None:
-        """Record that a task has new output; called from any thread.
-
-        The I/O thread then sends it to the controller after a short delay, together with
-        whatever follows.
-        """
+        """Record that a task has new output; called from any thread."""
         self._has_news = True
         if self.due_s == math.inf:
             self._waker.wake()
@@ -53,9 +45,8 @@ class LiveSender:
     def tick(self) -> None:
         """Send the running task's new output and widget changes to the controller, if due.
 
-        Output is due `LIVE_PERIOD_S` after the first of it, so that many prints share one
-        message. It waits longer while too much is unacknowledged, so that a flood of output
-        cannot clog the connection.
+        Output waits longer while too much is unacknowledged, so that a flood cannot clog the
+        connection.
         """
         now_s = time.monotonic()
         if self._has_news:

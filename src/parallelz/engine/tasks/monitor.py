@@ -230,11 +230,7 @@ class TaskMonitor:
 
     @contextlib.contextmanager
     def suspended(self) -> Iterator[None]:
-        """Save what is known about a waiting task while the block runs other tasks.
-
-        Its start time, peak memory and any order to stop it are restored afterwards, so that
-        they are not mixed up with those of the other tasks.
-        """
+        """Save what is known about a waiting task while the block runs other tasks."""
         state = self._began_s, self._earlier_pid, self._peak_bytes, self._stopped
         self._peak_bytes, self._stopped = 0, None
         kill_s = self._kill_s

@@ -56,8 +56,6 @@ class _Report(msgspec.Struct, gc=False):
 class LoggedResults:
     """The results of consecutive short tasks, which wait in the crash log until they are sent.
 
-    This class turns them into one message for the controller.
-
     Parameters
     ----------
     numbers
@@ -138,11 +136,7 @@ def _kind_of(place: int, report: _Report) -> tuple[SessionId, int, int] | None:
 
 
 def _unless_consecutive(numbers: Sequence[int]) -> list[int]:
-    """Return task numbers as a list, or [] if they are consecutive and need no listing.
-
-    A message with a batch of results names its first task, so the list is only needed if there
-    are gaps.
-    """
+    """Return task numbers as a list, or [] if they are consecutive and need no listing."""
     in_a_row = range(numbers[0], numbers[0] + len(numbers))
     return [] if isinstance(numbers, range) or [*numbers] == [*in_a_row] else [*numbers]
 
@@ -191,8 +185,7 @@ class Results:
     ) -> None:
         """Add a task's result to those that wait to be sent.
 
-        `result` is the report for the controller, and `buffers` has its large data. `now_s` is
-        the current monotonic time, from which the delay of the first waiting result counts.
+        `now_s` is the current monotonic time.
         """
         with self._lock:
             self._close_latest()
@@ -237,12 +230,7 @@ class Results:
         return bool(self._in_hand or self._latest)
 
     def put_on(self, link: LinkEnd[ToEngine]) -> None:
-        """Put all unsent results on a link of the calling thread, which must flush it.
-
-        A link is a connection to the controller, and each of the engine's two threads has its
-        own. All are remembered until the controller acknowledges them, so that they can be sent
-        again.
-        """
+        """Put all unsent results on a link of the calling thread, which must flush it."""
         with self._lock:
             reports, self._in_hand = self._in_hand, []
             if len(reports) > 1:
@@ -269,10 +257,7 @@ class Results:
             self._put[link.link].append((link.sender.put_count, [report]))
 
     def settle(self, link: LinkEnd[ToEngine]) -> bool:
-        """Forget results that the controller has acknowledged; return whether any were.
-
-        This frees their memory, and marks their tasks as done in the work queue.
-        """
+        """Forget results that the controller has acknowledged; return whether any were."""
         put = self._put[link.link]
         count = link.acknowledged_count
         if not put or put[0][0] > count:
@@ -295,10 +280,7 @@ class Results:
         return bool(self or self._put["bulk"] or self._put["control"])
 
     def unacknowledged(self, name: LinkName) -> list[Item]:
-        """Return the result messages, with their buffers, that the controller may still lack.
-
-        These were put on the link `name`, and are not acknowledged.
-        """
+        """Return the unacknowledged result messages of a link, with their buffers."""
         with self._lock:
             return [
                 (report.message, report.buffers)

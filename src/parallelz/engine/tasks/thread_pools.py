@@ -30,9 +30,6 @@ task's cores, and binds the ranks of all tasks to the same first cores."""
 def call_with_threads(count: int, function: Callable[..., object], *args: object) -> object:
     """Call a function while libraries and programs use `count` threads.
 
-    It resizes the thread pools of BLAS, OpenMP, torch and numba, and sets variables such as
-    ``OMP_NUM_THREADS`` for subprocesses.
-
     Afterwards each library has what it had before, or what it would have got at its import.
     """
     names = (CORES_VARIABLE, *THREAD_VARIABLES)

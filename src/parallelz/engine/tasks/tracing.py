@@ -30,21 +30,13 @@ class Tracing:
         self._is_used = False
 
     def expect(self, message: TraceTasks) -> None:
-        """Record that these tasks belong to a trace, with the caller's span as their parent.
-
-        `message` names consecutive tasks of one client, before they run.
-        """
+        """Record that these tasks belong to a trace, with the caller's span as their parent."""
         end = message.first_number + message.count
         for number in range(message.first_number, end):
             self.expected.put(task_id_of(message.session_id, number), message)
 
     def call(self, task: QueuedTask, function: Callable[[QueuedTask], T]) -> T:
-        """Return ``function(task)``, inside an OpenTelemetry span if the task is traced.
-
-        The span is a child of the one that submitted the task, so the user's trace includes the
-        work on the engine. A second span shows how long the task waited. If the engine lacks
-        OpenTelemetry, the function is just called.
-        """
+        """Return ``function(task)``, inside an OpenTelemetry span if the task is traced."""
         message = self.expected.pop(task.task_id, None)
         if message is None:
             return function(task)

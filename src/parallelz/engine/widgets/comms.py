@@ -33,12 +33,7 @@ Output = dict[str, object]
 
 
 def connect() -> None:
-    """Make Jupyter's library `comm` use `EngineComm` for all new widgets.
-
-    An engine has no Jupyter kernel to carry the messages of widgets. After this call, a widget
-    that a task creates, such as a progress bar, appears in the client's notebook, and gets the
-    user's input from there.
-    """
+    """Make Jupyter's library `comm` use `EngineComm` for all new widgets."""
     comm.create_comm = EngineComm
     relay.handle = _handle
 
