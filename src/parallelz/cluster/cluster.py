@@ -85,10 +85,7 @@ def awaited(
 
 
 class _OfControl(Generic[R]):
-    """A descriptor that forwards an attribute of `Cluster` to the cluster's control object.
-
-    For example, ``cluster.n`` reads and sets ``cluster._control.n``.
-    """
+    """A descriptor that forwards an attribute of `Cluster` to the cluster's control object."""
 
     def __set_name__(self, owner: type, name: str) -> None:
         self._name = name

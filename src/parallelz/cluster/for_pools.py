@@ -21,20 +21,13 @@ def config_of(cluster: Cluster) -> ClusterConfig | None:
 
     Return None for a cluster that was created with ``host=``, because its configuration is on
     that host.
-
-    It combines the arguments of `Cluster` with the configuration files.
     """
     control = cluster._control
     return control.config if isinstance(control, LocalControl) else None
 
 
 def runs_this_python_in_jobs(cluster: Cluster) -> bool:
-    """Return whether the engines run in batch jobs with this program's Python and packages.
-
-    That is so if the launcher submits jobs, and none of its options `python`, `setup` and
-    `image` is set. A map with a cache can then look for its results in this program first,
-    before it submits any job.
-    """
+    """Return whether the engines run in batch jobs with this program's Python and packages."""
     config = config_of(cluster)
     if config is None or not engine_launcher(config.cluster.engines).runs_in_jobs:
         return False

@@ -97,10 +97,7 @@ class RemoteControl:
 
     @property
     def engine_timeout(self) -> float:
-        """How many seconds to wait for the controller and the engines to become ready.
-
-        A value that the user has assigned overrides the configuration on the other host.
-        """
+        """How many seconds to wait for the controller and the engines to become ready."""
         assigned_s = self._assigned_timeout_s
         return self._configured_timeout_s if assigned_s is None else assigned_s
 
@@ -156,8 +153,7 @@ class RemoteControl:
     def engine_count(self, n: int | None) -> int:
         """Ask the cluster's host how many engines to start, if the user has asked for `n`.
 
-        For None, use the cluster's own `n`. Without that, the default depends on that host's
-        cores and configuration, which are not known here. So this logs in there if necessary.
+        This logs in if necessary.
         """
         self._prepare()
         return int(self._call("engine_count", self.n if n is None else n))
@@ -207,9 +203,7 @@ class RemoteControl:
     def start_engines(self, *arguments: object) -> str:
         """Have the cluster's host start more engines, and return the id of their set.
 
-        `arguments` are passed over SSH to `LocalControl.start_engines` there: the number of
-        engines, the set's id, the launcher and options. This does not wait until the engines
-        have joined.
+        `arguments` are those of `LocalControl.start_engines`.
         """
         return str(self._call("start_engines", *arguments))
 
@@ -223,10 +217,7 @@ class RemoteControl:
         client.wait_for_engines(n, timeout=self.engine_timeout, interactive=False)
 
     def mark_watcher(self, log: Path) -> None:
-        """Raise ClusterError, because this process cannot be the watcher of a remote cluster.
-
-        The watcher, which restarts a dead controller, already runs on the cluster's host.
-        """
+        """Raise ClusterError, because the watcher of a remote cluster runs on its host."""
         raise ClusterError(f"the watcher of this cluster runs on {self._site.host}")
 
     # -- stopping and changing -----------------------------------------------------------------
@@ -262,10 +253,7 @@ class RemoteControl:
         self._call("signal_engines", signal.Signals(signum).name, engine_set_id)
 
     def leave(self) -> None:
-        """Forget the cluster without stopping it; log out unless clients need the login.
-
-        It also removes the exit handler that would stop the cluster.
-        """
+        """Forget the cluster without stopping it; log out unless clients need the login."""
         atexit.unregister(self._at_exit)
         visit, self._visit, self._state = self._visit, None, State()
         if visit is not None:

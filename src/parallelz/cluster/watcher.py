@@ -56,11 +56,7 @@ _QUESTIONS = (
 
 
 class _Warnings(logging.Handler):
-    """Collects the warnings logged on the cluster's host, to send them to the user's program.
-
-    That program runs on another host. It gets the latest ones with the answer to its next
-    request.
-    """
+    """Collects the warnings logged on the cluster's host, for the user's program."""
 
     def __init__(self) -> None:
         super().__init__(logging.WARNING)
@@ -233,9 +229,7 @@ class Watcher:
     def _settle(self, first_count: int | None) -> None:
         """Begin to supervise the cluster that this process has just started.
 
-        Record this process and its address, so that later SSH logins find it. Also store what a
-        successor needs if this process is killed, including `first_count`, the number of
-        engines at the start.
+        `first_count` is the number of engines at the start, which a successor needs.
         """
         control = self._control
         self._watch(log_flags=os.O_TRUNC)

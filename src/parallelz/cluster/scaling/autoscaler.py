@@ -169,9 +169,7 @@ class Autoscaler:
     def _is_growing(self, count: int, now_s: float) -> bool:
         """Return whether engines that were started earlier may still join the cluster.
 
-        Scaling leaves the number of engines unchanged meanwhile, so that it does not start
-        engines twice for the same waiting tasks. `count` is the number of engines that the
-        cluster has now.
+        `count` is the number of engines that the cluster has now.
         """
         if self._engine_sets.replaceable() and not self._engine_sets.has_running:
             return False  # the first jobs have ended
@@ -239,10 +237,7 @@ class Autoscaler:
             logger.warning("! no more jobs are submitted, because %s", self._why_given_up)
 
     def _count_refusal(self, refusal: Exception) -> None:
-        """Count a failed attempt to start engines, towards the limit at which scaling gives up.
-
-        A refused batch job does not count while the batch system does not answer at all.
-        """
+        """Count a failed attempt to start engines, towards the limit of wasted attempts."""
         from parallelz.launch.batch.engines import JobEngines
 
         if not isinstance(self._sample, JobEngines):

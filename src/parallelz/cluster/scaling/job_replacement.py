@@ -138,11 +138,7 @@ def _offer(engines: EngineSet) -> Offer:
 
 
 def finished_count(overview: Overview) -> int:
-    """Return how many tasks have run to their end, with a result or an exception.
-
-    If the count has not grown during a batch job, that job did no work, and counts towards the
-    limit after which no more are submitted.
-    """
+    """Return how many tasks have run to their end, with a result or an exception."""
     return sum(overview.ended_counts.get(status, 0) for status in ("ok", "error"))
 
 

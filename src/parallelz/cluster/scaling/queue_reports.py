@@ -15,11 +15,7 @@ REFRESH_PERIOD_S = 60.0  # some systems need a command for each job's reason
 
 
 class QueueReporter:
-    """Tells the controller why the batch jobs of a cluster are still waiting in the queue.
-
-    The process that looks after the jobs asks the batch system. Through the controller, every
-    client can then explain to its user why tasks wait without any engine.
-    """
+    """Tells the controller why the batch jobs of a cluster are still waiting in the queue."""
 
     def __init__(self, engine_sets: EngineSets) -> None:
         self._sets = engine_sets

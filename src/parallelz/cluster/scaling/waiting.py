@@ -73,9 +73,7 @@ def wait_for_changes(
 ) -> None:
     """Wait until a client knows that stopped engines have left, and that `new_id` has joined.
 
-    After engines on this host have been stopped or restarted, the user's next call thus does
-    not address one that is gone. `new_id` is the id of a new engine, or None if none is
-    expected. Do nothing if the client is None or closed.
+    The user's next call then does not address an engine that is gone.
     """
     if client is not None and not client.connection.is_closed:
         ledger, wait = client.connection.ledger, client.connection.wait
@@ -96,10 +94,7 @@ def report_loss(controller: LaunchedController, of_client: weakref.ref[Connectio
 
 
 def has_ended(engine: EngineInfo) -> bool:
-    """Return whether an engine ran on this host, and its process has exited.
-
-    For an engine on another host, the result is always False.
-    """
+    """Return whether an engine ran on this host, and its process has exited."""
     with contextlib.suppress(OSError):  # no more files can be opened
         return engine.peer.host_id == host_id() and not process_started(engine.peer.pid)
     return False
