@@ -65,10 +65,7 @@ class Thing:
         """
 
     def __call__(self, *args: object, **kwargs: object) -> Thing:
-        """Return another placeholder of the same name, which records these arguments.
-
-        Keyword arguments are dropped.
-        """
+        """Return another placeholder of the same name, which records these arguments."""
         return type(self)(*args)
 
     __setstate__ = __setitem__ = append = extend = add = __init__
@@ -107,8 +104,7 @@ class _Reader(pickle.Unpickler):
 def describe_value(data: bytes, frames: Sequence[bytes] = ()) -> str:
     """Return a short text that shows a pickled value, without running any of its code.
 
-    `data` and `frames` are the pickle and its large buffers. If they cannot be read, the text
-    says so.
+    If it cannot be read, the text says so.
     """
     value, trouble = _read(data, frames)
     return trouble or _clipped(_text(value, DEPTH_MAX), LENGTH_MAX)

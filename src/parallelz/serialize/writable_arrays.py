@@ -42,11 +42,7 @@ def call_with_writable(
 
 
 def wanting_writable(call: Call) -> Call:
-    """Return the same call, marked so that the engine makes its arrays writable.
-
-    The mark is a special keyword argument. It is left out if numpy is not imported, or if all
-    arguments are simple values such as numbers.
-    """
+    """Return the same call, marked so that the engine makes its arrays writable."""
     kind, args, kwargs = call
     if array_type() is None or SIMPLE_TYPES.issuperset(map(type, (*args, *kwargs.values()))):
         return call
