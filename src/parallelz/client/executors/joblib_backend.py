@@ -120,10 +120,7 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
     def _connected(
         self, initializer: Callable[..., object] | None, initargs: Iterable[object]
     ) -> ParallelzBackend:
-        """Return a new backend that is bound to a view, for one `joblib.Parallel` object.
-
-        It uses the view that the user gave, or else finds one.
-        """
+        """Return a new backend that is bound to a view, for one `joblib.Parallel` object."""
         check_initializer(initializer)
         given = self._view
         find = self._find if given is None else lambda: (given, None)
@@ -239,9 +236,7 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
     def terminate(self) -> None:
         """Release what was set up for one Parallel; joblib calls this when that has ended.
 
-        This resets the timings by which joblib sizes its batches, and releases the initializer
-        and the client if they were created for this Parallel. The engines keep running. Calling
-        it again is harmless.
+        The engines keep running. Calling it again is harmless.
         """
         self.reset_batch_stats()
         if self._close is not None:
@@ -251,9 +246,7 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
     def get_nested_backend(self) -> tuple[ParallelBackendBase, None]:
         """Return the backend that joblib uses if a batch itself calls `joblib.Parallel`.
 
-        It is sequential, so the inner calls run one after the other on the batch's own engine,
-        and do not wait for engines that the outer batches occupy. The second value, None,
-        leaves `n_jobs` unset.
+        It is sequential, so that inner calls do not wait for engines that outer batches occupy.
         """
         return SequentialBackend(nesting_level=(self.nesting_level or 0) + 1), None
 
@@ -261,9 +254,7 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
 def register(name: str, *, make_default: bool, **engines: object) -> None:
     """Make parallelz available to ``joblib.parallel_config`` as the backend `name`.
 
-    With `make_default`, joblib also uses it if the program names no backend. `engines` has
-    keywords for `ParallelzBackend` that say where batches run: a fixed `view`, or a function
-    `find` that returns one for each `Parallel`. Programs can override them.
+    `engines` has keywords for `ParallelzBackend` that say where batches run.
     """
     make = partial(ParallelzBackend, **engines)  # type: ignore[arg-type]
     register_parallel_backend(name, make, make_default=make_default)
