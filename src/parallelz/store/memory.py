@@ -57,21 +57,13 @@ class MemoryStore(SqliteStore):
         return self._memory
 
     def _remove_unused_files(self) -> None:
-        """Do nothing, because a history in memory keeps no large items in files.
-
-        This overrides the cleanup in which the SQLite store deletes the files that no task
-        refers to.
-        """
+        """Do nothing, because a history in memory keeps no large items in files."""
 
     def _give_up_a_file(self, unused_bytes_max: int) -> bool:
         return False
 
     def rest(self) -> bool:
-        """Give the memory of deleted tasks back to the system when the history is quiet.
-
-        The C allocator would otherwise keep it. Return True, which means that no housekeeping
-        is left: this database has no write-ahead log.
-        """
+        """Give the memory of deleted tasks back to the system when the history is quiet."""
         find_malloc_trim()(0)
         return True
 

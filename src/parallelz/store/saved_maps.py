@@ -158,10 +158,7 @@ def is_usable(folder: Path) -> bool:
 
 
 def check_usable(folder: Path) -> None:
-    """Raise PermissionError if a saved map's folder is missing, or others can write to it.
-
-    The message names the command that protects the folder.
-    """
+    """Raise PermissionError if a saved map's folder is missing, or others can write to it."""
     if not is_usable(folder):
         raise PermissionError(
             f"{folder} is missing, or other users can write to it, so reading it could run"
@@ -184,10 +181,7 @@ def check_name(name: str) -> None:
 
 
 def path_of(name: str, parent: Path) -> Path:
-    """Return where the map that is saved as `name` belongs in the folder `parent`.
-
-    The map need not exist.
-    """
+    """Return where the map that is saved as `name` belongs in the folder `parent`."""
     return parent / digest_of_name(name).hex()
 
 
@@ -339,8 +333,7 @@ def unknown(name: str, host: str | None = None) -> KeyError:
 def delete_saved(name: str) -> None:
     """Delete the map that was saved on this host with ``save_as=name``, and its results.
 
-    Saved maps never expire, so this is how their disk space and their names are freed. Raise
-    KeyError if there is none with this name.
+    Raise KeyError if there is none with this name.
     """
     if not exists(name):
         raise unknown(name)
@@ -350,8 +343,7 @@ def delete_saved(name: str) -> None:
 def delete(path: Path) -> None:
     """Delete the folder of a saved map, with all its calls and results.
 
-    It is renamed first, so that a kill cannot leave half a map under its name. The remains of
-    such interrupted deletions are removed, too.
+    The remains of interrupted deletions are removed, too.
     """
     # Renamed first, so that a kill cannot leave a part of the map under its name.
     rename(path, path.with_name(f"{secrets.token_hex(8)}.deleted"))

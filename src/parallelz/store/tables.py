@@ -76,9 +76,7 @@ class Tables(slices.Tables):
     def put_rows(self, batch: TableRows) -> None:
         """Write the rows of `batch`, which were made from the controller's records.
 
-        These describe tasks that have a row each, engines that have joined or left, pickled
-        functions, and clients that were not there to receive a result. Long options and
-        dependencies are stored only once, in the table `shared_values`.
+        Long options and dependencies are stored only once, in the table `shared_values`.
         """
         tasks = batch.whole_rows()
         self.put_values(shared_values.take_out(tasks))
@@ -95,9 +93,7 @@ class Tables(slices.Tables):
     def delete_unused_values(self, bytes_min: int = 1) -> None:
         """Delete the rows of `shared_values` that no task refers to any more.
 
-        That table stores long options and dependencies once for many tasks, so deleting tasks
-        does not free them. Do nothing if it is smaller than `bytes_min`, because the search
-        reads all tasks.
+        Do nothing if the table is smaller than `bytes_min`, because the search reads all tasks.
         """
         if self.number(shared_values.TOTAL_BYTES) >= bytes_min and self.lock_values():
             self.execute(shared_values.DELETE_UNUSED)
@@ -105,9 +101,8 @@ class Tables(slices.Tables):
     def lock_values(self) -> bool:
         """Lock the table `shared_values`; return False if another cluster is adding to it.
 
-        It holds the long options and dependencies of tasks. Unused ones may only be deleted
-        under this lock, because another cluster may be about to refer to them. By default this
-        just returns True, because SQLite has only one writer at a time.
+        Unused values may only be deleted under this lock, because another cluster may be about
+        to refer to them. SQLite needs none, because it has only one writer at a time.
         """
         return True
 

@@ -23,8 +23,6 @@ class TimeLimit:
 
     Parameters
     ----------
-    timeout_s
-        The time limit.
     is_wanted
         Called regularly. The block is also interrupted when this returns False.
 

@@ -211,10 +211,7 @@ class PostgresStore(Store):
         return super().begin_run(Run(run.key, self._cluster), now_s)
 
     def pending(self, after: int, bytes_max: int) -> tuple[list[dict[str, object]], int]:
-        """Return a page of unfinished tasks, without those that this user has not signed.
-
-        `Store.pending` describes the arguments and the result.
-        """
+        """Return a page of unfinished tasks, without those that this user has not signed."""
         found, next_place = super().pending(after, bytes_max)
         with self._tables() as tables:
             tasks = tables.resolve([task for task in found if self._signer.fits_task(task)])
@@ -252,8 +249,6 @@ class PostgresStore(Store):
 
     def cull(self, limits: HistoryOptions, now_s: float) -> int:
         """Delete some of this cluster's oldest tasks if they exceed the limits.
-
-        Return 0 if there is nothing more to delete. `Store.cull` has the rules.
 
         Tasks of other clusters in the same database are not touched.
         """

@@ -141,9 +141,7 @@ class PostgresTables(Tables):
             yield from rows
 
     def pending(self, after: int) -> Iterable[Row]:
-        """Yield the rows of this cluster's unfinished tasks that follow the rowid `after`.
-
-        Each has the columns that `Tables.pending` describes, and then its signature.
+        """Yield the rows that `Tables.pending` describes, each followed by its signature.
 
         They are fetched a few at a time, because their arguments may be large.
         """
@@ -183,11 +181,7 @@ class PostgresTables(Tables):
         self._copy(_COPY_PARTS, _PART_TYPES, self._mended(rows))
 
     def put_tasks(self, rows: Sequence[Row]) -> None:
-        """Sign and insert one row per task; a known pending task only gets its outcome.
-
-        All rows go to the server in one COPY, which is faster than single statements. A task
-        that has already ended stays as it is.
-        """
+        """Sign and insert one row per task; a known pending task only gets its outcome."""
         if self._has_copied:
             self._cursor.execute(b"TRUNCATE batch")
         self._has_copied = True
@@ -199,10 +193,7 @@ class PostgresTables(Tables):
         self.put_count += len(rows)
 
     def put_each(self, statement: str, rows: Sequence[Row]) -> None:
-        """Run an SQL statement once for each row, with that row as its parameters.
-
-        If `mends` is set, characters that PostgreSQL refuses are replaced first.
-        """
+        """Run an SQL statement once for each row, with that row as its parameters."""
         if rows:
             self._cursor.executemany(_query(statement), self._mended(rows))
 
@@ -278,11 +269,7 @@ class PostgresTables(Tables):
         return [legible(record) for record in records]
 
     def delete(self, condition: Condition) -> int:
-        """Delete the tasks that match a parsed query from the history; return how many.
-
-        PostgreSQL lacks Python's regular expressions, so a query with ``$regex`` is first
-        turned into a list of task ids.
-        """
+        """Delete the tasks that match a parsed query from the history; return how many."""
         return super().delete(self._without_regex(condition, (), None, "TRUE"))
 
     def _without_regex(
@@ -290,9 +277,7 @@ class PostgresTables(Tables):
     ) -> Condition:
         """Replace a condition that has ``$regex`` with the ids of the tasks that match it.
 
-        PostgreSQL lacks Python's regular expressions, so they are evaluated here. Only the
-        first `limit` tasks in this `order` are listed. A condition without ``$regex`` stays as
-        it is.
+        Only the first `limit` tasks in this `order` are listed.
         """
         wide = sql.widened(condition)
         if wide == condition:

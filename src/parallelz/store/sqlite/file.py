@@ -153,7 +153,7 @@ class Checkpointer:
         """Wait until the thread has finished moving the write-ahead log into the database.
 
         Call this before closing or shrinking the database, because that thread has connections
-        of its own. It returns at once if no checkpoint is running.
+        of its own.
         """
         if self._thread is not None:
             self._thread.join()

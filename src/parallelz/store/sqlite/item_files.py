@@ -200,18 +200,12 @@ class ItemFiles:
     def view(self, ref: SharedRef) -> memoryview:
         """Read the bytes that `ref` names from their file, and return a read-only view.
 
-        With this method, large items in files beside the database can be used like buffers in
-        shared memory, and are read only on demand. `ref` has the file's number, the offset and
-        the size.
+        `ref` has the file's number, the offset and the size.
         """
         return memoryview(self.read(FiledItem(ref.segment, ref.offset, ref.nbytes)))
 
     def own_views(self, refs: Sequence[SharedRef]) -> list[memoryview]:
-        """Read large items from the files beside the database, and return writable copies.
-
-        Each of `refs` has a file's number, an offset and a size. As with buffers in shared
-        memory, the caller may change what it gets without affecting other readers.
-        """
+        """Read large items from the files beside the database, and return writable copies."""
         return [memoryview(bytearray(self.view(ref))) for ref in refs]
 
 

@@ -77,10 +77,7 @@ def move_items(tables: SqliteTables, files: ItemFiles, number: int, file_bytes: 
 
 
 def _used(tables: Tables) -> dict[int, int]:
-    """Return how many bytes of each item file are still in use, by the file's number.
-
-    Bytes are in use while a task's row in the table `payloads` points to them.
-    """
+    """Return how many bytes of each item file are still in use, by the file's number."""
     return dict(tables.execute("SELECT file, used_bytes FROM item_files").fetchall())
 
 

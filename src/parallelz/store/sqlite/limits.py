@@ -39,11 +39,7 @@ class SqlitePruning(Pruning):
     _counted: tuple[int, int, int] | None = None  # tasks, next rowid, data_version
 
     def count(self, tables: Tables, count_max: int) -> int:
-        """Return the number of stored tasks, to see whether it exceeds the limit `count_max`.
-
-        Counting reads all rows. So if a cheap upper bound is at most `count_max`, that bound is
-        returned instead.
-        """
+        """Count the tasks only if a cheap upper bound exceeds `count_max`."""
         version = tables.number("PRAGMA data_version")  # changes when another process writes
         rowids = _rowids(tables)
         if self._counted is not None and self._counted[2] == version:

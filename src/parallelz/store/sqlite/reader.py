@@ -162,10 +162,6 @@ class EndedTasks:
 
     Parameters
     ----------
-    reader
-        The history.
-    run
-        Which run.
     columns
         Columns of the table of tasks.
     count_max
@@ -207,9 +203,8 @@ class EndedTasks:
     def _latest(self, rows: Iterable[tuple[int, int]]) -> list[int]:
         """Return the rowids of the first `rows`, until these hold more than `count_max` tasks.
 
-        Each row is given as its rowid and its number of tasks, the latest first. This way,
-        `read` loads only the latest tasks of a large history, and the surplus shows it that it
-        has skipped some.
+        Each row is given as its rowid and its number of tasks, the latest first. The surplus
+        shows `read` that it has skipped some.
         """
         rowids: list[int] = []
         left_count = self._count_max

@@ -269,11 +269,9 @@ class SqliteStore(Store):
     # -- runs ------------------------------------------------------------------------------
 
     def begin_run(self, run: Run, now_s: float) -> int:
-        """Begin to record a life of the cluster (`run`), or continue it after a restart.
+        """Remove the unused files of items that a killed recorder has left, then begin the run.
 
-        If the life is new, the tasks that earlier lives have left pending are marked as lost;
-        return how many. All lives in one file count as those of the same cluster. Unused files
-        of large items, which a killed recorder has left, are removed first.
+        All lives in one file count as those of the same cluster.
         """
         with self._tables() as tables:
             if files_of(self._path) and not tables.number("SELECT count(*) FROM runs"):
@@ -284,10 +282,7 @@ class SqliteStore(Store):
         return super().begin_run(run, now_s)
 
     def settle_limits(self, wanted: HistoryOptions) -> HistoryOptions:
-        """Return the history's limits to use now, and fit the journal and log sizes to them.
-
-        `Store.settle_limits` says how they follow from `wanted`.
-        """
+        """Return the history's limits to use now, and fit the journal and log sizes to them."""
         limits = super().settle_limits(wanted)
         self._budget = DiskBudget.within(limits.bytes_max)
         with self._failures():
@@ -382,8 +377,7 @@ class SqliteStore(Store):
     def cull(self, limits: HistoryOptions, now_s: float) -> int:
         """Delete some of the oldest tasks if the history exceeds its limits, and shrink it.
 
-        Return 0 if there is nothing more to do. `Store.cull` has the rules. A database that was
-        created with version 1 of the tables cannot shrink.
+        A database that was created with version 1 of the tables cannot shrink.
         """
         with self._tables() as tables:
             is_full = self._pruning.size(tables) > (limits.bytes_max or math.inf)
@@ -497,11 +491,7 @@ def _shorten_log(db: sqlite3.Connection) -> None:
 
 
 def _give_back(db: sqlite3.Connection) -> None:
-    """Return free pages of the file to the disk, as far as possible.
-
-    This runs after tasks were deleted, because SQLite would otherwise keep the file at its old
-    size.
-    """
+    """Return free pages of the file to the disk, as far as possible."""
     free_count = math.inf
     while 0 < (left_count := db.execute("PRAGMA freelist_count").fetchone()[0]) < free_count:
         free_count = left_count
@@ -510,11 +500,7 @@ def _give_back(db: sqlite3.Connection) -> None:
 
 
 def _place_of(path: Path) -> tuple[int, int]:
-    """Return the device and inode of a file, or (0, 0) if it does not exist.
-
-    If they change, the open database was deleted or replaced, and further records would go to a
-    file that nobody can find.
-    """
+    """Return the device and inode of a file, or (0, 0) if it does not exist."""
     try:
         status = path.stat()
     except FileNotFoundError:
@@ -526,8 +512,7 @@ def _unused(path: Path, kind: str) -> Path:
     """Return an unused path beside `path`, to move a database or its item files aside.
 
     `kind` says why they are moved, and the time follows, as in
-    ``tasks.db.damaged-20260102T030405Z``. This way, a database that was moved earlier is not
-    overwritten.
+    ``tasks.db.damaged-20260102T030405Z``.
     """
     name = first = f"{path.name}.{kind}-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
     count = 1

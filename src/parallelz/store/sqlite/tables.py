@@ -139,10 +139,7 @@ class SqliteTables(Tables):
             self._db.executemany(statement, rows)
 
     def pending(self, after: int) -> Iterator[Row]:
-        """Yield the rows of the cluster's unfinished tasks that follow the rowid `after`.
-
-        Arguments that are in files are read. `Tables.pending` describes the columns.
-        """
+        """Yield the rows of unfinished tasks, reading the arguments that are in files."""
         count = len(RESTORED_KEYS)
         for row in self.execute(_PENDING, self.run, after):
             task = self._with_items(dict(zip(RESTORED_KEYS, row[-count:], strict=True)))
@@ -245,10 +242,7 @@ class SqliteTables(Tables):
         limit: int | None,
         within: str,
     ) -> list[dict[str, object]]:
-        """Return the `keys` of the tasks that match `condition` and the SQL condition `within`.
-
-        Arguments and results that are stored in files are read from there.
-        """
+        """Select tasks, reading the arguments and results that are in files."""
         return [*map(self._with_items, super().select(condition, keys, order, limit, within))]
 
     def page(
@@ -309,10 +303,7 @@ class SqliteTables(Tables):
 
 
 def add_functions(db: sqlite3.Connection) -> None:
-    """Give a connection the function ``regexp``, which SQLite lacks.
-
-    It uses Python's `re.search`.
-    """
+    """Give a connection the function ``regexp``, which SQLite lacks."""
     db.create_function("regexp", 2, _regexp, deterministic=True)
 
 
