@@ -69,11 +69,7 @@ def prepare(function: object) -> list[Any]:
 
 @contextlib.contextmanager
 def restored(sequences: list[Any]) -> Iterator[None]:
-    """Put the contents of these lists and arrays back after the block.
-
-    Otherwise a seeded call that shuffles one in place would change the input of the next call,
-    and results would depend on which worker has run which items.
-    """
+    """Put the contents of these lists and arrays back after the block."""
     before = [each.copy() for each in sequences]
     try:
         yield
@@ -96,9 +92,6 @@ def detached(value: object, sequences: list[Any]) -> object:
 def order_sets(values: Iterable[Any]) -> tuple[Any, ...] | None:
     """Give the sets of strings inside some values the same order in each process.
 
-    Otherwise a seeded call that iterates over such a set, or draws from it, could give another
-    result on another worker.
-
     Sets are rebuilt in place. Return the values, with frozensets of strings among them
     replaced. Return None if there is no set, or if the user has chosen a hash seed.
     """
@@ -117,8 +110,7 @@ def order_sets(values: Iterable[Any]) -> tuple[Any, ...] | None:
 def _in_order(value: Any) -> Any:  # noqa: ANN401 - any object
     """Rebuild a frozenset of strings so that it iterates in the same order in each process.
 
-    For a code object, do so with the frozensets among its constants. Return other values
-    unchanged.
+    For a code object, do so with the frozensets among its constants.
     """
     if type(value) is frozenset and len(value) <= 10 * OBJECTS_MAX and _has_text(value):
         return frozenset(sorted(value, key=repr))
@@ -145,11 +137,7 @@ def _can_be_shuffled(value: Any) -> bool:  # noqa: ANN401 - any object
 
 
 def _inside(values: Iterable[Any]) -> list[Any]:
-    """Return these values and the objects nested in them, up to about `OBJECTS_MAX`.
-
-    The search follows lists, tuples, dictionaries and attributes. Numbers and strings are left
-    out.
-    """
+    """Return these values and the objects nested in them, up to about `OBJECTS_MAX`."""
     found = [each for each in values if type(each) not in SIMPLE_TYPES]
     for value in found:  # it grows meanwhile
         kind = type(value)
