@@ -32,8 +32,7 @@ class ReusedModules:
     def check(self, name: str, initializer: object, state: Digest) -> Iterator[str]:
         """Yield a warning if a module may keep data from an earlier pool's initializer.
 
-        `name` is the name of the new initializer, and `state` is a digest of it and its
-        arguments. A client warns only once.
+        `state` is a digest of the new initializer and its arguments. A client warns only once.
         """
         own = user_modules.current()
         reached = [*walk(initializer, inside=lambda k: [*sent_with(k), *helpers_of(k)])]
@@ -65,9 +64,7 @@ def _home_of(code: object) -> str:
 def _naming_variables_of(functions: set[FunctionType]) -> set[str]:
     """Return the user's modules that may read environment variables that `functions` set.
 
-    `functions` are a pool's initializer and its helpers. Any upper-case string in their code
-    counts as a variable's name, and a module counts if its source has that name. If there is no
-    such string, return all of the user's modules.
+    Any upper-case string in their code counts as a variable's name.
     """
     own = (each for each in functions if user_modules.is_own(each.__module__))
     names = [text for each in own for text in facts_of(each.__code__).texts if text.isupper()]
@@ -79,10 +76,7 @@ def _naming_variables_of(functions: set[FunctionType]) -> set[str]:
 
 
 def _words_set_by(function: FunctionType) -> set[str]:
-    """Return the variables and attributes that a function may set, also through methods.
-
-    `function` belongs to a pool's initializer. For a library's function, the set is empty.
-    """
+    """Return the variables and attributes that a function may set, also through methods."""
     if not user_modules.is_own(function.__module__):
         return set()
     facts, names = facts_of(function.__code__), function.__globals__
@@ -93,8 +87,6 @@ def _words_set_by(function: FunctionType) -> set[str]:
 
 def _reads_in_import(text: str, words: set[str]) -> bool:
     """Return whether a module's import reads environment variables that an initializer may set.
-
-    An engine imports a module only once.
 
     `text` is the module's source. `words` are the names that the initializer affects. They
     include ``environ`` if it sets environment variables.
@@ -130,11 +122,7 @@ def _keeps_results(module: str, words: set[str], undone: set[FunctionType]) -> b
 
 
 def _assigns(function: FunctionType) -> bool:
-    """Return whether a function may keep something in a global or in an attribute.
-
-    An example is ``if model is None: model = load()``. This is a guess from the function's
-    bytecode.
-    """
+    """Return whether a function may keep something in a global or in an attribute."""
     facts, names = facts_of(function.__code__), function.__globals__
     changed = [name for name in facts.changed if type(names.get(name)) is not ModuleType]
     attributes = facts.bound_attributes | facts.changed_attributes

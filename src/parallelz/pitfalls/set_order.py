@@ -51,9 +51,7 @@ def check(function: object, rows: Sequence[Sequence[object]]) -> Iterator[str]:
 def place_of_ordered_use(function: object, rows: Sequence[Sequence[object]] = ()) -> str:
     """Return where `function` or its helpers may depend on the order of a set, or "".
 
-    An example is a loop over a set of strings, whose order changes with each start of Python,
-    so that seeded results do not repeat. The text, such as ``simulate (line 12)``, is for the
-    warning about that. `rows` are the arguments of some calls, which may contain sets.
+    The text is like ``simulate (line 12)``.
     """
     reached = Reached([function, *chain(*rows)], has_all_members=True)
     variables = _variables_in(reached, function, rows)
@@ -91,9 +89,7 @@ def _variables_in(
 ) -> Iterator[tuple[str, object]]:
     """Yield the name and value of each variable, attribute and argument that the code can read.
 
-    The source alone does not show which names hold sets. These values do, so the check for a
-    dependence on the order of a set can recognize them. `reached` has the code that a map's
-    `function` leads to, and `rows` are the arguments of some calls.
+    The source alone does not show which names hold sets.
     """
     held = held_by(function)
     for namespace in (held, *reached.namespaces):
@@ -110,9 +106,7 @@ def _variables_in(
 def _sets_in(node: ast.AST, names: set[str]) -> Iterator[ast.expr]:
     """Yield the expressions in the syntax tree `node` that are sets whose order may matter.
 
-    An example is the set in ``for name in set(names)``. A set that is only filled, searched,
-    counted or sorted is left out. `names` are the variables that are known to hold sets;
-    assignments add to it.
+    `names` are the variables that are known to hold sets; assignments add to it.
     """
     if isinstance(node, ast.expr) and _is_set(node, names):
         yield node
@@ -130,11 +124,7 @@ def _sets_in(node: ast.AST, names: set[str]) -> Iterator[ast.expr]:
 
 
 def _is_set(node: ast.AST, names: set[str]) -> bool:
-    """Return whether an expression seems to be a set that has other things than numbers.
-
-    So ``set(words)`` counts, but ``{1, 2}`` and ``set(range(5))`` do not. `names` are the
-    variables that are known to hold such sets.
-    """
+    """Return whether an expression seems to be a set that has other things than numbers."""
     match node:
         case ast.Call(ast.Name("set" | "frozenset"), [ast.Call(ast.Name("range"))]):
             return False

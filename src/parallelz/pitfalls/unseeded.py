@@ -71,10 +71,7 @@ def _will_be_seeded(frame: FrameType) -> bool:
 
 
 def _sets_state(frame: FrameType) -> bool:
-    """Return whether the function that creates a random generator seems to set its state.
-
-    This is a guess from names such as ``set_state`` in the code of `frame`.
-    """
+    """Return whether the function that creates a random generator seems to set its state."""
     names = {*frame.f_code.co_names}
     return bool(names & {"set_state", "setstate"}) or names >= {"bit_generator", "state"}
 

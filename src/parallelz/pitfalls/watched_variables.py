@@ -123,10 +123,9 @@ def _strings_in(code: CodeType) -> Iterator[str]:
 def fingerprint_of(value: object, words: frozenset[str]) -> list[object]:
     """Return a fingerprint of a variable's value, to notice later whether it has changed.
 
-    It covers the parts that a map's function may read. `words` are the names and strings in
-    that function's code. If they include some attributes of an object, or some keys of a
-    dictionary, only these count. So an iterator may keep its progress beside the parameters of
-    the function.
+    `words` are the names and strings in the code of a map's function. If they include some
+    attributes of an object, or some keys of a dictionary, only these count. So an iterator may
+    keep its progress beside the parameters of the function.
     """
     reader, bytes_left = StateReader(), COMPARED_BYTES_MAX
     found: list[object] = []
