@@ -79,8 +79,7 @@ class EngineLoad(msgspec.Struct, frozen=True):
 class Queue(msgspec.Struct, frozen=True):
     """A group of waiting tasks in the cluster's overview: one client's, with the same needs.
 
-    The needs are what an engine must offer, such as a label or memory. It shows the user how
-    many tasks wait, whose they are, and why they are not running.
+    The needs are what an engine must offer, such as a label or memory.
     """
 
     needs: str  # continues "an engine that"; "" for any engine
@@ -110,10 +109,7 @@ class Progress(msgspec.Struct, frozen=True):
 
     @property
     def finished(self) -> int:
-        """How many tasks have ended, whether they succeeded, failed or were aborted.
-
-        When it reaches `total`, this function or map has no work left.
-        """
+        """How many tasks have ended, whether they succeeded, failed or were aborted."""
         return self.done + self.failed + self.aborted
 
 
@@ -245,9 +241,5 @@ class Stacks(msgspec.Struct, frozen=True):
 
 
 def content_of(reply: Reply, buffers: Sequence[Buffer]) -> bytes | memoryview:
-    """Return the encoded answer that a `Reply` message carries, ready to be decoded.
-
-    A small answer is in ``reply.data``. A large one travels beside the message, as the first of
-    its `buffers`.
-    """
+    """Return the encoded answer that a `Reply` message carries, ready to be decoded."""
     return view_of(buffers[0]) if buffers else reply.data

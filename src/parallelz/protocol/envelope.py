@@ -199,8 +199,7 @@ class Sender:
     def put(self, message: Message, buffers: Sequence[Buffer] = ()) -> None:
         """Queue a message, to be sent with all others that wait when `take` is next called.
 
-        Nothing is sent yet, so many small messages can share one envelope. `buffers` are the
-        large data that travel beside the message; there must be `message.frame_count` of them.
+        `buffers` travel beside the message; there must be `message.frame_count` of them.
         """
         self.waiting.append(message)
         if buffers:
@@ -225,8 +224,6 @@ class Sender:
     def take(self, acknowledged: int) -> list[WireFrame]:
         """Pack all queued messages into the next numbered envelope; return the frames to send.
 
-        These are the encoded messages, and then their large buffers. The envelope is kept until
-        the other side acknowledges it, so that it can be sent again after a broken connection.
         `acknowledged` goes with it, and is the number of the other side's last envelope that we
         confirm.
         """
@@ -268,9 +265,8 @@ class Sender:
     def _view_for_strangers(self, buffer: SharedBuffer) -> memoryview | None:
         """Return the bytes of a buffer in shared memory if they must be sent over the socket.
 
-        That is so if the other side cannot read this memory, for example because it is on
-        another host. Return None if it can, or if the bytes are gone. Only the buffer's address
-        is sent then.
+        Return None if the other side can read this memory, or if the bytes are gone. Only the
+        buffer's address is sent then.
         """
         if self.shares_memory:
             return None
@@ -287,10 +283,7 @@ class Sender:
         self.kept_bytes += nbytes
 
     def acknowledge(self, number: int) -> None:
-        """Drop the kept envelopes up to `number`, because the other side has acknowledged them.
-
-        They will never have to be sent again.
-        """
+        """Drop the kept envelopes up to `number`, which the other side has acknowledged."""
         kept = self._kept
         while kept and kept[0][0] <= number:
             _, count, nbytes, _, _ = kept.popleft()
@@ -308,18 +301,14 @@ class Sender:
     def resend(self, received: int) -> list[list[WireFrame]]:
         """Return the frames of each envelope to send again after a connection has broken.
 
-        On reconnecting, the other side reports `received`, the number of the last envelope that
-        it got. All later ones may have been lost, and are still kept here. The caller sends
-        them.
+        `received` is the number of the last envelope that the other side has got.
         """
         return [frames for number, _, _, frames, _ in self._kept if number > received]
 
     def restart(self, first: Sequence[Item] = (), start: int = 0) -> list[list[WireFrame]]:
         """Renumber the unacknowledged envelopes for a new process on the other side.
 
-        That process, such as a restarted controller, knows nothing of the earlier numbers.
-        Return the frames of each envelope, which the caller must send, so that no message is
-        lost.
+        Return the frames of each envelope, which the caller must send.
 
         Parameters
         ----------
@@ -348,10 +337,7 @@ class Sender:
         return len(self._kept)
 
     def kept_messages(self) -> Iterator[msgspec.Raw]:
-        """Yield the encoded list of messages of each sent envelope that is unacknowledged.
-
-        These will be sent again if the controller is replaced.
-        """
+        """Yield the encoded list of messages of each sent envelope that is unacknowledged."""
         for _, _, _, frames, _ in self._kept:
             yield decode_raw(view_of(frames[0])).messages
 
@@ -403,8 +389,7 @@ class Receiver:
         """Return the number of the last envelope whose receipt may be confirmed to its sender.
 
         The caller must put it into its next transmission, because it counts as sent from here
-        on. The other side then drops the copies that it has kept for resending, up to that
-        number.
+        on.
         """
         self.acked = self.settled
         return self.acked
@@ -412,18 +397,13 @@ class Receiver:
     def repeat_ack(self) -> None:
         """Mark the last acknowledgement as unsent, so that it goes out again after a reconnect.
 
-        It may have been lost with the old connection. The other side would then keep its copies
-        of messages that have long arrived. This method sends nothing itself.
+        It may have been lost with the old connection.
         """
         self.acked = 0
 
     @property
     def unsent_ack_count(self) -> int:
-        """How many received envelopes could be acknowledged, but have not been yet.
-
-        Their sender keeps them in memory until then. Acknowledgements normally travel with
-        other messages, and this count tells whether one must be sent on its own.
-        """
+        """How many received envelopes could be acknowledged, but have not been yet."""
         return self.settled - self.acked
 
     def restart(self, start: int = 0) -> None:

@@ -31,10 +31,7 @@ def clip(text: str, length_max: int = TEXT_LENGTH_MAX) -> str:
 
 
 def text_of(error: BaseException) -> str:
-    """Return the text of an exception, even if its `__str__` fails.
-
-    If `__str__` fails, the text is a note such as ``<its __str__ raised KeyError>``.
-    """
+    """Return the text of an exception, even if its `__str__` fails."""
     try:
         return str(error)
     except BaseException as failure:  # noqa: BLE001 - the user's own __str__

@@ -111,9 +111,7 @@ class FetchValue(Message, frozen=True):
 class FetchEnded(Message, frozen=True):
     """Depot or client to controller: the value has arrived, or why it has not.
 
-    This answers `FetchValue`, the order to copy a large argument or result from another host.
-    The controller can then start the tasks that wait for it, or react to the `obstacle`, such
-    as by naming another source.
+    This answers `FetchValue`.
     """
 
     key: str
@@ -124,10 +122,7 @@ class FetchEnded(Message, frozen=True):
 
 
 class DropValues(Message, frozen=True):
-    """Controller to depot: delete these values, and stop fetching them.
-
-    This frees their memory or disk space when they are not needed there any more.
-    """
+    """Controller to depot: delete these values, and stop fetching them."""
 
     keys: list[str]
 
@@ -176,23 +171,14 @@ class CopyResult(Message, frozen=True):
 
 
 class ResultLost(Message, frozen=True):
-    """Controller to client: there is no copy of this result any more.
-
-    A large result had stayed on an engine's host, and has been lost, as when that host is gone.
-    The client can then raise an error with `cause` when the user asks for the result, instead
-    of waiting.
-    """
+    """Controller to client: there is no copy of this result any more."""
 
     task_id: TaskId
     cause: str  # such as "was lost with the host n2"
 
 
 class ResultReplaced(Message, frozen=True):
-    """Controller to client: this result was lost, and running its task again gave this one.
-
-    The client then refers to the new result instead of the lost one, so that the user can still
-    fetch a value.
-    """
+    """Controller to client: this result was lost, and running its task again gave this one."""
 
     task_id: TaskId
     data: bytes
@@ -247,8 +233,7 @@ class Download:
     def redirect(self, order: FetchValue) -> None:
         """Continue from the source in a new `order`; missing pieces are requested again.
 
-        The controller sends such an order if the earlier source has failed, for example. The
-        bytes that have arrived are kept, so a large transfer does not start over.
+        The bytes that have arrived are kept, so a large transfer does not start over.
         """
         self.order = order
         self._asked_bytes = self.received_bytes
@@ -268,8 +253,7 @@ class Download:
     def is_denied(self, piece: Piece) -> bool:
         """Return whether a piece shows that its source lacks the value, or the end of it.
 
-        The piece is then marked as missing, or is shorter than it must be. Asking this source
-        again is useless, so the caller needs another source for the download.
+        Asking this source again is useless, so the caller needs another one.
         """
         is_short = 0 < len(piece.data) < piece_bytes(self.order.nbytes, piece.offset)
         return piece.is_missing or is_short
