@@ -65,10 +65,7 @@ class Access:
         return name in self._host_names or _is_address(name)
 
     def refusal(self, headers: Mapping[str, str]) -> str:
-        """Return why an HTTP request with these headers is refused, or "" if it is allowed.
-
-        It must carry the dashboard's token, and must not come from a page of another site.
-        """
+        """Return why an HTTP request with these headers is refused, or "" if it is allowed."""
         if not self._is_token(headers.get(TOKEN_HEADER, "")):
             return "the token in the address is wrong; use the address that the dashboard shows"
         origin = headers.get("origin", "")

@@ -125,10 +125,8 @@ class Records:
     def stream(self, number: int) -> TaskStream:
         """Return a reader of the tasks that end in one life of the cluster.
 
-        The dashboard draws its chart of tasks from this reader, which is kept between requests
-        so that a page can ask for new tasks only.
-
-        `number` selects that life; 0 means the latest.
+        The reader is kept between requests so that a page can ask for new tasks only. `number`
+        selects that life; 0 means the latest.
         """
         history = self._history()
         run = self._run(number)

@@ -98,8 +98,7 @@ class DashboardServer:
         """Serve the dashboard's pages, and block until `stop` is called or a signal arrives.
 
         Such a signal is raised again after the server has shut down. The process lowers its
-        priority, so that it takes little time from engines, and polls the cluster in a
-        background thread.
+        priority, so that it takes little time from engines.
         """
         lower_priority(NICENESS)
         # The pages show what is wrong; here it would only clutter the terminal.
@@ -117,8 +116,7 @@ class DashboardServer:
     def stop(self) -> None:
         """Ask the dashboard's web server to shut down, and return without waiting for that.
 
-        Any thread may call this, such as the one that notices that the client which opened the
-        dashboard has exited.
+        Any thread may call this.
         """
         self._server.should_exit = True
 

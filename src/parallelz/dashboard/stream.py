@@ -42,9 +42,8 @@ _TYPES = "dffIIHHB"
 def _number_in(numbers: dict[str, int], name: str) -> int:
     """Return the number of `name` in `numbers`, giving it the next one if it is new.
 
-    The browser gets the function, client and status of each task as such a small number, and
-    each name only once. The number must fit into two bytes, so if there are too many names,
-    further ones share the number of "(others)".
+    The number must fit into two bytes, so if there are too many names, further ones share the
+    number of "(others)".
     """
     if name not in numbers and len(numbers) >= NAMES_COUNT_MAX:
         name = OTHERS
