@@ -36,10 +36,7 @@ imported_states: dict[str, State] = {}
 
 
 def own_file_of(module: str) -> str | None:
-    """Return the source file of the imported module with this name, if it is the user's.
-
-    Return None for the main script, a library, or a module that is not imported.
-    """
+    """Return the source file of the imported module with this name, if it is the user's."""
     found = sys.modules.get(module)
     try:  # `getattr` would make a lazy module load
         file = object.__getattribute__(found, "__dict__").get("__file__")
@@ -50,10 +47,7 @@ def own_file_of(module: str) -> str | None:
 
 
 def own_modules() -> dict[str, str]:
-    """Return the source file of each of the user's imported modules, by module name.
-
-    Libraries and the main script are left out.
-    """
+    """Return the source file of each of the user's imported modules, by module name."""
     return {name: file for name in [*sys.modules] if (file := own_file_of(name))}
 
 
@@ -82,8 +76,6 @@ def uses_behind(
         The files of these modules and of all that they import, from `with_imports`.
     covered
         The modules whose sources are in the cache's key already.
-    here
-        Reads the states of files on this engine.
 
     Raises
     ------
@@ -112,11 +104,7 @@ def uses_behind(
 
 
 def check_data(expected: Expected, modules: Collection[str]) -> None:
-    """Raise CannotCache if a variable of these modules differs between engine and client.
-
-    An example is ``config.N = 5`` in the script, if this engine still has the old value.
-    `expected` has the digests of the client's values.
-    """
+    """Raise CannotCache if a variable of these modules differs between engine and client."""
     for module, digests in expected.settable_data:
         here = digests_in(module, digests.keys()) if module in modules else digests
         for name, digest in digests.items():
@@ -130,8 +118,7 @@ def check_data(expected: Expected, modules: Collection[str]) -> None:
 def with_imports(modules: Iterable[str]) -> dict[str, str]:
     """Return the files of the user's modules among these, and of all that they import.
 
-    The keys are module names, and libraries are left out. If a module may import any name at
-    run time, return all of the user's imported modules.
+    The keys are module names.
     """
     files: dict[str, str] = {}
     waiting = [*modules]
