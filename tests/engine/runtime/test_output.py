@@ -8,7 +8,8 @@ import threading
 import msgspec
 import pytest
 
-from parallelz.engine.runtime.output import DISPLAYS_BYTES_MAX, TaskOutput, TaskStream
+from parallelz.engine.runtime.output import DISPLAYS_BYTES_MAX, TaskOutput
+from parallelz.engine.runtime.task_stream import TaskStream
 from parallelz.engine.tasks.workqueue import QueuedTask
 from parallelz.ids import SessionId
 from parallelz.protocol.outputs import STREAM_LENGTH_MAX
