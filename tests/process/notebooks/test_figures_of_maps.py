@@ -74,6 +74,7 @@ def test_tasks_that_reuse_a_figure_save_no_blank_frames(tmp_path, context):
         assert (shown.text, shown.count("image/png")) == ("[True, True, True]\n", 1)
         for function in ("reads_pixels", "on_new_figure", "with_shared_norm"):
             assert kernel.run(run(function, context)).text == "[True, True, True]\n"
+        context = context or "script"  # which forks although a figure is open
         cell = "line, = plt.plot([0, 1])\n" + run("on_figure_of_cell", context)
         assert kernel.run(cell).text == "[True, True, True]\n"
         cell = "line, = plt.plot([0, 1]); other = plt.subplots()[0]\n"

@@ -87,7 +87,7 @@ forked(draw, [True, False], n=1);
     beside_open = kernel.run("""
 import matplotlib.pyplot as plt
 draw(False)
-forked(draw, [True, False, True]);
+as_script(draw, [True, False, True]);
 """)
     assert (beside_open.text, beside_open.count("image/png")) == ("", 4)
 
@@ -97,7 +97,7 @@ def frame(width):
     line.set_linewidth(width)
     plt.savefig(f"{width}.png")
     return float(plt.imread(f"{width}.png").sum())
-print(forked(frame, [1, 4, 9]) == [frame(width) for width in [1, 4, 9]])
+print(as_script(frame, [1, 4, 9]) == [frame(width) for width in [1, 4, 9]])
 """)
     assert (frames.text, frames.count("image/png")) == ("True\n", 1)
 

@@ -115,6 +115,8 @@ KEPT = {
     ),
     "list": ("chains = [(0, random.Random())]", "a random generator"),
     "sqlite": ("db = sqlite3.connect(':memory:')\ndb.close()", "a connection of SQLite"),
+    "held_lock": ("lock = threading.Lock()\nlock.acquire()", "'kept' is held"),
+    "free_lock": ("lock = threading.Lock()", "none"),
     "library": ("log = logging.getLogger()\nout = sys.stdout", "none"),
 }
 
@@ -195,6 +197,30 @@ with open("locked", "w") as file:
     obstacle(is_lazy=True)
 """)
     assert shown.text == "none\nthe kernel has locked a file\n"
+
+
+def test_a_script_that_is_being_written_counts_only_for_an_imap(kernel):
+    shown = kernel.run("""
+for name, mode in ("tool.sh", "w"), ("tool.sh", "r"), ("rows.csv", "w"), ("diary", "a"):
+    with open(name, mode):
+        obstacle(is_lazy=True)
+with open("tool.sh", "w"):
+    obstacle()
+""")
+    reason = "the kernel is writing 'tool.sh', which may be a program"
+    assert shown.text.splitlines() == [reason, "none", "none", "none", "none"]
+
+
+def test_a_figure_counts_while_it_is_open(kernel):
+    pytest.importorskip("matplotlib")
+    shown = kernel.run("""
+import matplotlib.pyplot as plt
+plt.figure()
+obstacle()
+plt.close()
+obstacle()
+""")
+    assert shown.text == "a figure of pyplot is open\nnone\n"
 
 
 def test_the_input_of_a_subprocess_counts_only_for_an_imap(kernel):
