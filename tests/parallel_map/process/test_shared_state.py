@@ -110,6 +110,62 @@ def test_a_filled_list_that_the_program_reads_is_refused_but_a_memo_is_not(tmp_p
     assert said.count("results = parallelz.map(f, items)") == 2
 
 
+NAMESAKES = """
+import math, parallelz, helpers
+
+class Writer:
+    def write(self, k):
+        self.log.append(k)
+    def keep(self, k):
+        self.kept.append(k)
+
+def in_closure():
+    local = []
+    run("closure", lambda k: local.append(k))
+    return len(local)
+
+def run(label, f):
+    try:
+        parallelz.map(f, range(2), n=1, progress=False)
+    except parallelz.UnsafeMap:
+        print(label)
+
+names, values, count, writer = [], [], 2, Writer()
+writer.log, writer.kept = [], []
+run("global of a module", lambda k: names.append(k))
+run("method of a dict", lambda k: values.append(k))
+run("function of a module", writer.write)
+run("global of the script", helpers.tally)
+run("attribute", writer.keep)
+run("module", helpers.fill)
+run("import", helpers.fill_late)
+in_closure()
+from helpers import late
+{}.values(), math.log(count), writer.kept, helpers.rows, late
+"""
+NAMESAKES_MODULE = """
+names, rows, late, count = ["a"], [], [], 0
+first = names[0]
+
+def tally(k):
+    global count
+    count += 1
+
+def fill(k):
+    rows.append(k)
+
+def fill_late(k):
+    late.append(k)
+"""
+
+
+def test_reading_another_variable_of_the_same_name_is_no_obstacle(tmp_path):
+    (tmp_path / "script.py").write_text(NAMESAKES)
+    (tmp_path / "helpers.py").write_text(NAMESAKES_MODULE)
+    said = subprocess.check_output([sys.executable, "script.py"], cwd=tmp_path, text=True)
+    assert said.splitlines() == ["attribute", "module", "import", "closure"]
+
+
 CACHED_FILLING = """
 import warnings, parallelz
 
