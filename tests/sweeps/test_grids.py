@@ -140,16 +140,19 @@ def test_bad_options_are_refused(options, text):
         sweep(never, {"rate": [1]}, **options)
 
 
-@pytest.mark.parametrize("option", [{"compute": False}, {"accept": "0123456789"}])
-def test_an_option_that_was_meant_for_the_function_causes_a_warning(tmp_path, option):
+def test_an_option_that_was_meant_for_the_function_is_pointed_out(tmp_path):
     def fetch(rate, compute=True, accept=""):
         return rate
 
     plain_map = functools.partial(parallelz.map, **sweep.keywords)
     for run, items in (sweep, {"rate": [1]}), (plain_map, [1]):
-        with pytest.warns(UsageWarning, match=f"{min(option)}= is an option of the map") as got:
-            run(fetch, items, cache=tmp_path, **option)
+        with pytest.warns(UsageWarning, match="accept= is an option of the map") as got:
+            run(fetch, items, cache=tmp_path, accept="0123456789")
         assert len(got) == 1
+        for compute in True, False, "mean":
+            with pytest.raises(TypeError, match="compute= is an option of the map"):
+                run(fetch, items, cache=tmp_path, compute=compute)
+        assert run(functools.partial(fetch, compute=False), items, compute=True)
 
 
 def test_cells_that_differ_only_in_ignored_axes_draw_alike():

@@ -62,6 +62,7 @@ def check_keywords(function: Any, filled_count: int, keywords: Mapping[str, obje
 
     For example, in ``map(f, items, n=4)`` the map takes ``n``, even if ``f`` has a parameter
     ``n``. Keywords that are None, and parameters that get a value otherwise, cause no warning.
+    For ``compute``, this raises TypeError.
 
     Parameters
     ----------
@@ -77,12 +78,14 @@ def check_keywords(function: Any, filled_count: int, keywords: Mapping[str, obje
         is_filled = place < filled_count and parameter.kind is not parameter.KEYWORD_ONLY
         is_bound = name in getattr(function, "keywords", ())  # by a `partial`
         if name in given and parameter.kind in _BY_KEYWORD and not (is_filled or is_bound):
-            warn_user(
+            text = (
                 f"{name}= is an option of the map, so your function does not get it, although"
                 f" it has a parameter {name!r}. Give that parameter its value with"
-                f" functools.partial(f, {name}=...)",
-                UsageWarning,
+                f" functools.partial(f, {name}=...)"
             )
+            if name == "compute":  # False would return too few results, without running any
+                raise TypeError(text)
+            warn_user(text, UsageWarning)
 
 
 def refuse_cache(cache: object, what: str) -> None:
