@@ -13,7 +13,8 @@ from typing import Any, SupportsIndex, cast
 import msgspec
 
 from parallelz.client.last_tasks import CLUSTER_STOPPED, warn_of_unfinished
-from parallelz.client.results.task_group import deadline_of, settle, time_left
+from parallelz.client.results.deadlines import deadline_of, time_left
+from parallelz.client.results.task_ends import settle
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.queries import NO_STORE, find_records
 from parallelz.errors import ClusterError, EngineError, NoEnginesRegistered, RemoteError

@@ -11,7 +11,8 @@ from typing import Any, Protocol, SupportsIndex
 from parallelz.client.engines import Targets, resolve_to_list
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.results.cancelling import cancel_spans
-from parallelz.client.results.task_group import all_of, deadline_of, limit_of, time_left
+from parallelz.client.results.deadlines import deadline_of, limit_of, time_left
+from parallelz.client.results.task_ends import all_of
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.queries import statuses_of
 from parallelz.ids import TaskId, parse_task_id, spans_of, task_id_of

@@ -29,7 +29,7 @@ from parallelz import (
     NoEnginesRegistered,
 )
 from parallelz.client.magics import cell_watch
-from parallelz.client.results import cancelling, task_group
+from parallelz.client.results import cancelling, failed_ranks
 
 pytestmark = pytest.mark.service
 
@@ -283,7 +283,7 @@ def test_a_call_that_fails_on_some_ranks_warns_but_keeps_its_error(
 
         assert MPI.COMM_WORLD.rank not in ranks, "the mesh is bad"
 
-    monkeypatch.setattr(task_group, "RANKS_WAIT_S", TIMEOUT_S)  # the machine may be busy
+    monkeypatch.setattr(failed_ranks, "RANKS_WAIT_S", TIMEOUT_S)  # the machine may be busy
     monkeypatch.setattr(cell_watch, "RANKS_WAIT_S", TIMEOUT_S)
     advice = "only some MPI ranks.* one call behind.*restart_engines_sync"
     with running_shell() as shell, Cluster(n=2, profile_dir=tmp_path, **OPTIONS) as rc:

@@ -13,11 +13,12 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Protocol
 
+from parallelz.client.results.deadlines import deadline_of, time_left
 from parallelz.client.results.debugger import debug_stopped
 from parallelz.client.results.failure_table import Summary, failure_line
 from parallelz.client.results.output.live_echo import LiveEcho
 from parallelz.client.results.output.live_lines import live_lines
-from parallelz.client.results.task_group import TaskRef, deadline_of, time_left
+from parallelz.client.results.task_group import TaskRef
 from parallelz.client.wire.connection import Connection, Request
 from parallelz.client.wire.pending.held_result import HeldResult
 from parallelz.client.wire.pending.submission import Answer, Submission

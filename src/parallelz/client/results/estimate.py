@@ -7,7 +7,8 @@ import math
 import time
 from collections.abc import Sequence
 
-from parallelz.client.results.task_group import TaskRef, noted_ends
+from parallelz.client.results.task_ends import noted_ends
+from parallelz.client.results.task_group import TaskRef
 from parallelz.client.wire.connection import Connection, Request
 from parallelz.errors import RemoteError
 from parallelz.protocol.messages import AskState

@@ -11,7 +11,8 @@ from typing import Self
 from parallelz.client.results.output.display import KINDS, HeadedWriter
 from parallelz.client.results.output.live_lines import live_lines
 from parallelz.client.results.output.reader import NewOutput, OutputReader
-from parallelz.client.results.task_group import TaskRef, submissions_of, watching
+from parallelz.client.results.task_ends import watching
+from parallelz.client.results.task_group import TaskRef, submissions_of
 from parallelz.client.wire.callbacks import CallbackThread
 from parallelz.client.wire.pending.submission import Submission
 
