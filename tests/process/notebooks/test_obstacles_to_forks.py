@@ -201,13 +201,13 @@ with open("locked", "w") as file:
 
 def test_a_script_that_is_being_written_counts_only_for_an_imap(kernel):
     shown = kernel.run("""
-for name, mode in ("tool.sh", "w"), ("tool.sh", "r"), ("rows.csv", "w"), ("diary", "a"):
+for name, mode in ("tool.sh", "w"), ("tool.sh", "r"), ("rows.csv", "w"), ("out", "w"):
     with open(name, mode):
         obstacle(is_lazy=True)
 with open("tool.sh", "w"):
     obstacle()
 """)
-    reason = "the kernel is writing 'tool.sh', which may be a program"
+    reason = "the kernel is writing the script 'tool.sh'"
     assert shown.text.splitlines() == [reason, "none", "none", "none", "none"]
 
 
