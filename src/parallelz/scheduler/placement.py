@@ -24,9 +24,7 @@ TRIES_MAX = 8
 class Candidate(Protocol):
     """The attributes of an engine by which a load-balancing scheme may choose it for a task.
 
-    A scheme, also one that a user writes, sees an engine only through this protocol: its id,
-    how much room it has (`rank`), the expected seconds of its work, and how recently it got a
-    task.
+    A scheme, also one that a user writes, sees an engine only through this protocol.
     """
 
     id: EngineId
@@ -134,10 +132,6 @@ class _Listing(Room):
                 insort(listed, entry)
 
     def choose(self, rank_max: int, avoid: EngineId | None = None) -> Candidate | None:
-        """Return an engine from the list, at a position that `draw` picks; None if none fits.
-
-        If that engine is `avoid`, return the next.
-        """
         listed = self._all if rank_max else self._idle
         if not listed:
             return None
@@ -170,7 +164,6 @@ class TwoBin(PlainRandom):
     """
 
     def choose(self, rank_max: int, avoid: EngineId | None = None) -> Candidate | None:
-        """Return the less loaded of two random engines with room; None if there is none."""
         one = super().choose(rank_max, avoid)
         other = super().choose(rank_max, avoid)
         if one is None or other is None:
@@ -185,10 +178,6 @@ class Weighted(PlainRandom):
     """
 
     def choose(self, rank_max: int, avoid: EngineId | None = None) -> Candidate | None:
-        """Return a random engine with room, preferring less loaded ones; None if there is none.
-
-        If `rank_max` is 0, only idle engines count. The engine `avoid` is never chosen.
-        """
         best: Candidate | None = None
         for _ in range(TRIES_MAX):
             drawn = super().choose(rank_max, avoid)

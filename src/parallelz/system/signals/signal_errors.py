@@ -16,8 +16,7 @@ from parallelz.system.python.signal_actions import NUMBERS
 def pass_on_signal_error(error: BaseException) -> None:
     """Raise an exception again if the handler of a signal has raised it.
 
-    Call this where exceptions are caught and ignored. Otherwise a timeout that the user has set
-    with `signal.alarm` would be swallowed.
+    Call this where exceptions are caught and ignored.
     """
     handlers = map(getsignal, NUMBERS)
     codes = {getattr(handler, "__code__", None) for handler in handlers} - {None}
@@ -31,8 +30,7 @@ def pass_on_signal_error(error: BaseException) -> None:
 def has_dumped(pickler: pickle.Pickler, obj: object) -> bool:
     """Try to pickle an object with this pickler, and return whether that has succeeded.
 
-    Any exception counts as a failure, because pickling runs the user's own code. Only one from
-    a signal handler, such as a timeout, is raised again.
+    Any exception counts as a failure, because pickling runs the user's own code.
     """
     try:
         pickler.dump(obj)
