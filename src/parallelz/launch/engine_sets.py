@@ -178,7 +178,10 @@ class EngineSets:
 
     @property
     def are_all_own(self) -> bool:
-        """Whether this process has started or adopted all known sets of engines."""
+        """Whether this process has started or adopted all known sets of engines.
+
+        If not, the environment of some engines is unknown here, and others may replace them.
+        """
         return self.by_id().items() <= dict(self._own).items()
 
     def ended_of_others(self) -> list[EngineSet]:
