@@ -63,3 +63,24 @@ def test_a_plain_map_imports_no_other_feature(front, tmp_path, monkeypatch):
 
 def test_a_first_use_works_in_a_thread_after_chdir_and_at_exit(tmp_path, monkeypatch):
     assert run(LATE_USES, tmp_path, monkeypatch) == ["1", "2", "2"]
+
+
+INTERRUPTED_IMPORT = """
+import sys, parallelz
+
+class CtrlC:
+    def find_spec(self, name, *_):
+        if name == "datetime":
+            sys.meta_path.remove(self)
+            raise KeyboardInterrupt
+
+sys.meta_path.insert(0, CtrlC())
+try:
+    parallelz.Client
+except KeyboardInterrupt:
+    print(parallelz.Client.__name__)
+"""
+
+
+def test_ctrl_c_during_the_first_use_is_raised_and_crashes_nothing(tmp_path, monkeypatch):
+    assert run(INTERRUPTED_IMPORT, tmp_path, monkeypatch) == ["Client"]
