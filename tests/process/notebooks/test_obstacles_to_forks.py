@@ -199,6 +199,17 @@ with open("locked", "w") as file:
     assert shown.text == "none\nthe kernel has locked a file\n"
 
 
+def test_the_files_that_kept_workers_need_locked_do_not_count(own_kernel):
+    shown = own_kernel.run("""
+sizes = parallelz.imap(len, [bytes(2**23)] * 2, n=1, context="spawn", progress=False)
+next(sizes)
+obstacle(is_lazy=True)
+print(*sizes)
+obstacle(is_lazy=True)
+""")
+    assert shown.text == f"none\n{2**23}\nnone\n"
+
+
 def test_a_script_that_is_being_written_counts_only_for_an_imap(kernel):
     shown = kernel.run("""
 for name, mode in ("tool.sh", "w"), ("tool.sh", "r"), ("rows.csv", "w"), ("out", "w"):
