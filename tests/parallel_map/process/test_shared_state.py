@@ -124,13 +124,18 @@ def in_closure():
     run("closure", lambda k: local.append(k))
     return len(local)
 
+total = 0
+def add(k):
+    global total
+    total += k
+
 def run(label, f):
     try:
         parallelz.map(f, range(2), n=1, progress=False)
     except parallelz.UnsafeMap:
         print(label)
 
-names, values, count, writer = [], [], 2, Writer()
+names, values, count, writer = [], [], 0, Writer()
 writer.log, writer.kept = [], []
 run("global of a module", lambda k: names.append(k))
 run("method of a dict", lambda k: values.append(k))
@@ -140,8 +145,9 @@ run("attribute", writer.keep)
 run("module", helpers.fill)
 run("import", helpers.fill_late)
 in_closure()
+run("sum", add)
 from helpers import late
-{}.values(), math.log(count), writer.kept, helpers.rows, late
+{}.values(), math.log(count + 1), writer.kept, helpers.rows, late, total
 """
 NAMESAKES_MODULE = """
 names, rows, late, count = ["a"], [], [], 0
@@ -163,7 +169,7 @@ def test_reading_another_variable_of_the_same_name_is_no_obstacle(tmp_path):
     (tmp_path / "script.py").write_text(NAMESAKES)
     (tmp_path / "helpers.py").write_text(NAMESAKES_MODULE)
     said = subprocess.check_output([sys.executable, "script.py"], cwd=tmp_path, text=True)
-    assert said.splitlines() == ["attribute", "module", "import", "closure"]
+    assert said.splitlines() == ["attribute", "module", "import", "closure", "sum"]
 
 
 CACHED_FILLING = """
