@@ -27,6 +27,36 @@ def _joblib(count: int) -> Iterator[Map]:
         yield lambda function, items: parallel(map(joblib.delayed(function), items))
 
 
+def _batches(items: Sequence[Any], count: int) -> list[Sequence[Any]]:
+    size = math.ceil(len(items) / (4 * count))  # as in `multiprocessing`
+    return [items[start : start + size] for start in range(0, len(items), size)]
+
+
+def _ipyparallel(count: int) -> Iterator[Map]:
+    import ipyparallel
+
+    with ipyparallel.Cluster(n=count, log_level=40) as client:
+        client[:].use_cloudpickle().get()  # or tasks would lack the script's globals
+        view = client.load_balanced_view()
+        yield lambda function, items: view.map_sync(
+            function, items, chunksize=len(_batches(items, count)[0])
+        )
+
+
+def _ray(count: int) -> Iterator[Map]:
+    import ray
+
+    run_batch = ray.remote(lambda batch, function: [*map(function, batch)])
+    stored = functools.cache(ray.put)
+
+    def parallel_map(function: Callable[[Any], Any], items: Sequence[Any]) -> list[Any]:
+        futures = [run_batch.remote(each, stored(function)) for each in _batches(items, count)]
+        return [result for batch in ray.get(futures) for result in batch]
+
+    with ray.init(num_cpus=count, include_dashboard=False, log_to_driver=False):
+        yield parallel_map
+
+
 def _dask(count: int) -> Iterator[Map]:
     from distributed import Client
 
@@ -34,17 +64,12 @@ def _dask(count: int) -> Iterator[Map]:
     def scattered(function: Callable[[Any], Any]) -> object:
         return client.scatter(function, broadcast=True, hash=False)
 
-    def run_batch(batch: Sequence[Any], function: Callable[[Any], Any]) -> list[Any]:
-        return [function(item) for item in batch]
-
     def parallel_map(function: Callable[[Any], Any], items: Sequence[Any]) -> list[Any]:
         # dask's manual advises batches and `scatter`. Otherwise each item would be a task that
         # brings its own copy of the function's globals.
-        size = math.ceil(len(items) / (4 * count))  # as in `multiprocessing`
-        batches = [items[start : start + size] for start in range(0, len(items), size)]
         futures = client.map(
-            run_batch,
-            client.scatter(batches, hash=False),
+            lambda batch, function: [*map(function, batch)],
+            client.scatter(_batches(items, count), hash=False),
             function=scattered(function),
             pure=False,
         )
@@ -81,7 +106,9 @@ SYSTEMS = {
     "multiprocessing": functools.partial(_multiprocessing, "fork"),
     "spawn": functools.partial(_multiprocessing, "spawn"),
     "joblib": _joblib,
+    "ipyparallel": _ipyparallel,
     "dask": _dask,
+    "Ray": _ray,
     "Cluster": _cluster,
     "Pool": _pool,
     "map": _map,
