@@ -99,6 +99,13 @@ KEPT = {
     "alias": ("from uuid import uuid4 as new\nNAME = new()", "calls new"),
     "drawn": ("NAME = f'in{random.randint(0, 999)}'", "makes a unique name"),
     "clock": ("import time\nNAME = time.strftime('%M%S%f')", "makes a unique name"),
+    "seconds": ("import time\nNAME = f'run_{time.time()}'", "makes a unique name"),
+    "moment": ("import datetime as d\nNAME = d.datetime.now().isoformat()", "a unique name"),
+    "duration": ("import time\nT = time.time()\nTEXT = f'{time.time() - T} s'", "none"),
+    "entropy": ("import secrets\nSEED = secrets.randbits(128)", "calls randbits"),
+    "array": ("def get():\n global a\n a = multiprocessing.Array('d', 9)", "calls Array"),
+    "root": ("def get():\n global s\n s = np.random.SeedSequence()", "without a seed"),
+    "seeded_root": ("def get():\n global s\n s = np.random.SeedSequence(1)", "none"),
     "date": ("import time\nNAME = time.strftime('%F')\nX = random.random()", "none"),
     "held": (
         "import argparse\nA = argparse.Namespace(r=random.Random())",
@@ -108,6 +115,7 @@ KEPT = {
     "constructor": ("class A:\n def __init__(self): self.name = os.getpid()", "none"),
     "memory": ("work = mmap.mmap(-1, 8)", "calls mmap"),
     "file": ("with tempfile.TemporaryFile() as work: pass", "calls TemporaryFile"),
+    "spool": ("with tempfile.SpooledTemporaryFile(): pass", "calls SpooledTemporaryFile"),
     "thread": ("own = threading.local()\nown.rng = random.Random()", "a random generator"),
     "stream": (
         "def draw(rng): yield rng.random()\nnoise = draw(random)",
