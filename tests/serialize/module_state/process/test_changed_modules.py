@@ -133,6 +133,17 @@ def test_a_change_that_cannot_travel_is_named_if_the_map_reads_it(run):
     assert "changed lab.log, but" in run("same(lab.logged)")[0]
 
 
+def test_a_change_that_does_not_fit_an_edited_file_is_named(run):
+    script = """
+        lab.table["a"] = 2
+        (folder / "lab.py").write_text("table = [1, 2, 3]\\ndef run(x): return len(table)")
+        each(lab.run)
+    """
+    texts = run(script, lab="table = {'a': 1}\ndef run(x): return len(table)")
+    assert "has changed since this program imported it" in texts[0]
+    assert any("cannot load your changes to lab.table" in text for text in texts)
+
+
 def test_imports_see_the_settings_of_their_time_and_keep_their_own_effects(run):
     early = "import os, lab; lab.other = os.getpid(); from lab import k"
     late = """
