@@ -17,4 +17,5 @@ def test_a_function_that_prints_needs_a_reader(monkeypatch, body, rest, is_refus
     monkeypatch.setattr(sys.modules["__main__"], "_ih", [cell], raising=False)
     variables = {"__name__": "__main__"}
     exec(cell, variables)
+    monkeypatch.setattr(sys.modules["__main__"], rows, variables[rows], raising=False)
     assert [name for name, _ in check_lost(variables["f"], {rows})] == [rows] * is_refused
