@@ -156,6 +156,12 @@ def test_listing_and_clearing_leave_other_files_and_formats_alone(cache, tmp_pat
     assert all(path.exists() for path in others)
 
 
+@pytest.mark.parametrize("action", ["list", "clear"])
+def test_the_command_refuses_a_mistyped_folder(tmp_path, capsys, action):
+    assert main(["cache", action, "--dir", str(tmp_path / "reslts")]) != 0
+    assert f"no folder: {tmp_path / 'reslts'}" in capsys.readouterr().err
+
+
 def test_many_functions_do_not_each_measure_the_cache(cache, monkeypatch):
     fill(cache)
     monkeypatch.setattr("parallelz.cache.storage._usage", None)
