@@ -159,7 +159,7 @@ def test_listing_and_clearing_leave_other_files_and_formats_alone(cache, tmp_pat
 @pytest.mark.parametrize("action", ["list", "clear"])
 def test_the_command_refuses_a_mistyped_folder(tmp_path, capsys, action):
     assert main(["cache", action, "--dir", str(tmp_path / "reslts")]) != 0
-    assert f"no folder: {tmp_path / 'reslts'}" in capsys.readouterr().err
+    assert f"no folder {tmp_path / 'reslts'}" in capsys.readouterr().err
 
 
 def test_many_functions_do_not_each_measure_the_cache(cache, monkeypatch):

@@ -1,4 +1,4 @@
-"""A kernel is forked if its modules call only what gives each process the same at import."""
+"""A kernel is forked only if its modules' imports give the same results in every process."""
 
 import importlib.util
 import subprocess
@@ -94,7 +94,7 @@ def assert_repeatable(folder, imports, calls):
     assert first == second
 
 
-def test_each_entry_has_its_program():
+def test_each_entry_has_an_example():
     assert {each.removesuffix(".") for each in _REPEATABLE} == {*STANDARD, *INSTALLED}
 
 
