@@ -5,7 +5,9 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import functools
+import os
 import sqlite3
+import tempfile
 import time
 import warnings
 from collections.abc import Iterator
@@ -45,6 +47,47 @@ def test_uncommitted_rows_are_refused_unless_a_filter_names_them(fits, journal) 
         run(insert, [7])
     warnings.filterwarnings("ignore", "a task has changed")
     assert run(insert, [7]) == [1]
+
+
+def test_each_worker_has_its_own_temporary_tables(fits) -> None:
+    fits.execute("CREATE TEMP TABLE scratch (number, padding)")
+
+    def total(factor):
+        with fits:
+            fits.execute("DELETE FROM scratch")
+            rows = ([factor * k] for k in range(5000))
+            fits.executemany("INSERT INTO scratch VALUES (?, zeroblob(1000))", rows)
+        return summed()
+
+    def summed(_=None):
+        return fits.execute("SELECT sum(number) FROM scratch").fetchone()[0]
+
+    expected = [*map(total, range(1, 9))]
+    assert run(summed, [0]) == expected[-1:]
+    assert run(total, [*range(8, 0, -1)], chunksize=1) == expected[::-1]
+    assert summed() == expected[-1]
+
+
+def test_the_sorted_rows_of_a_cursor_are_not_copied(fits) -> None:
+    def unnamed_files(_=None):
+        paths = (each for each in Path("/proc/self/fd").iterdir() if each.is_file())
+        unnamed = (each for each in paths if "memfd:" not in str(each.readlink()))
+        return {k.st_ino for k in map(Path.stat, unnamed) if not k.st_nlink and k.st_size > 1e6}
+
+    with fits:
+        fits.executemany("INSERT INTO fits VALUES (randomblob(1000))", [()] * 5000)
+    with contextlib.closing(fits.execute("SELECT star FROM fits ORDER BY star")):
+        assert unnamed_files()
+        assert run(unnamed_files, [0]) == [unnamed_files()]
+
+
+def test_other_files_without_a_name_stay_shared(fits) -> None:
+    fits.execute("CREATE TEMP TABLE scratch (number)")
+    with tempfile.TemporaryFile() as file:
+        file.truncate(4)
+        fd = file.fileno()
+        run(lambda k: os.pwrite(fd, b"%d" % k, k), range(4))
+        assert file.read() == b"0123"
 
 
 def left_early(f, *, progress=False):

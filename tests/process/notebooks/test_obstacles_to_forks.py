@@ -157,6 +157,19 @@ with contextlib.closing(sqlite3.connect("runs.db")) as database:
     assert shown.text == "none\nthe kernel has locked a file\nnone\n"
 
 
+def test_temporary_tables_of_sqlite_count_once_they_are_in_a_file(kernel):
+    shown = kernel.run("""
+import sqlite3
+with contextlib.closing(sqlite3.connect("runs.db")) as database:
+    database.execute("create temp table scratch (data)")
+    obstacle()
+    database.execute("insert into scratch values (zeroblob(9000000))")
+    obstacle()
+obstacle()
+""")
+    assert shown.text == "none\nthe kernel has a scratch file, such as SQLite's\nnone\n"
+
+
 def test_only_an_unseeded_generator_of_numpy_counts(kernel):
     pytest.importorskip("numpy")
     shown = kernel.run("""
