@@ -110,6 +110,29 @@ def test_ctrl_c_ends_the_wait_after_an_error(back_end, folder, monkeypatch):
     assert isinstance(caught.value.__context__, LookupError)
 
 
+@pytest.mark.linux(reason="only Linux has bare forks")
+@pytest.mark.usefixtures("ctrl_c")
+def test_only_stored_results_count_as_finished_after_ctrl_c(folder, tmp_path, monkeypatch):
+    from parallelz.parallel_map.bare.crew import Crew
+
+    def let_the_item_end(crew, _error):
+        (folder / "stopping").touch()
+        crew.children[0].reap(waits=True)
+
+    monkeypatch.setattr(Crew, "note_longest", let_the_item_end)
+    program = os.getpid()
+
+    def work(number):
+        if number == 1:
+            os.kill(program, signal.SIGINT)
+            wait_at(folder / "stopping")
+        return number
+
+    with pytest.raises(KeyboardInterrupt) as caught:
+        parallelz.map(work, range(3), n=1, chunksize=1, progress=False, cache=tmp_path / "c")
+    assert caught.value.results == {0: 0}
+
+
 @pytest.mark.alone(reason="a task must react to its interrupt within two seconds")
 @pytest.mark.usefixtures("ctrl_c")
 def test_a_slow_checkpoint_is_whole_after_ctrl_c(run, folder, capsys):
