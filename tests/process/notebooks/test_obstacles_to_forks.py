@@ -95,6 +95,12 @@ KEPT = {
         "class A:\n @functools.cached_property\n def get(self): return os.getpid()",
         "kept.get calls getpid",
     ),
+    "memo": ("@functools.cache\ndef get(): return os.getpid()", "kept.get calls getpid"),
+    "bounded_memo": (
+        "class A:\n def __init__(self): self.name = os.getpid()\n"
+        "@functools.lru_cache(1)\ndef get(): return A()",
+        "kept.get calls getpid",
+    ),
     "append": ("D = []\ndef get(): D.append(os.getpid())", "kept.get calls getpid"),
     "alias": ("from uuid import uuid4 as new\nNAME = new()", "calls new"),
     "drawn": ("NAME = f'in{random.randint(0, 999)}'", "makes a unique name"),
@@ -215,6 +221,22 @@ scratch()
 obstacle(lambda: scratch())
 """)
     assert shown.text == "none\n<lambda> keeps a result of mkdtemp\n"
+
+
+def test_a_cache_counts_with_the_classes_and_functions_that_it_calls(kernel):
+    shown = kernel.run("""
+def new_folder():
+    return tempfile.mkdtemp(dir=".")
+class Solver:
+    def __init__(self):
+        self.folder = new_folder()
+@functools.cache
+def solver():
+    return Solver()
+solver()
+obstacle(lambda: solver().folder)
+""")
+    assert shown.text == "solver keeps a result of mkdtemp\n"
 
 
 def test_a_locked_file_counts_only_for_an_imap(kernel):
