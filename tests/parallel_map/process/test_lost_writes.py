@@ -49,8 +49,11 @@ def test_uncommitted_rows_are_refused_unless_a_filter_names_them(fits, journal) 
     assert run(insert, [7]) == [1]
 
 
-def test_each_worker_has_its_own_temporary_tables(fits) -> None:
-    fits.execute("CREATE TEMP TABLE scratch (number, padding)")
+@pytest.mark.parametrize("schema", ["temp", "unnamed"])
+def test_each_worker_has_its_own_temporary_tables(fits, schema) -> None:
+    if schema == "unnamed":
+        fits.execute("ATTACH '' AS unnamed")
+    fits.execute(f"CREATE TABLE {schema}.scratch (number, padding)")
 
     def total(factor):
         with fits:
