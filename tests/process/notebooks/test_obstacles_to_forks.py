@@ -126,6 +126,10 @@ KEPT = {
     ),
     "local": ("def get(d): d[0] = os.getpid()", "none"),
     "constructor": ("class A:\n def __init__(self): self.name = os.getpid()", "none"),
+    "singleton": (
+        "class get:\n def __new__(cls):\n  cls.name = os.getpid()",
+        "kept.get calls getpid",
+    ),
     "memory": ("work = mmap.mmap(-1, 8)", "calls mmap"),
     "file": ("with tempfile.TemporaryFile() as work: pass", "calls TemporaryFile"),
     "spool": ("with tempfile.SpooledTemporaryFile(): pass", "calls SpooledTemporaryFile"),
@@ -237,6 +241,22 @@ solver()
 obstacle(lambda: solver().folder)
 """)
     assert shown.text == "solver keeps a result of mkdtemp\n"
+
+
+def test_a_cached_map_does_not_repeat_the_effect_of_a_memoized_function(own_kernel):
+    shown = own_kernel.run("""
+pathlib.Path("units.py").write_text(
+    "import functools\\nFACTORS = []\\nload = functools.cache(lambda: FACTORS.append(6))\\n"
+    "def convert(x):\\n    load()\\n    return x * sum(FACTORS)"
+)
+importlib.invalidate_caches()
+import units
+units.convert(1)
+with warnings.catch_warnings(action="ignore"):
+    print(parallelz.map(units.convert, [1, 2], n=1, cache="cache", progress=False))
+""")
+    assert "because the cache must call <lambda> again" in shown.text
+    assert shown.text.endswith("[6, 12]\n")
 
 
 def test_a_locked_file_counts_only_for_an_imap(kernel):
