@@ -26,7 +26,6 @@ ONLY_ON_LINUX = [
     (os, "memfd_create MFD_* pidfd_* P_PIDFD eventfd* pipe2 splice copy_file_range unshare"),
     (os, "sched_?etaffinity sched_?etscheduler SCHED_BATCH SCHED_IDLE"),
     (os, "fdatasync posix_fadvise posix_fallocate O_PATH O_TMPFILE O_DIRECT *xattr"),
-    (os, "waitid" if sys.version_info < (3, 13) else ""),
     (_socket, "SO_PEERCRED TCP_KEEPIDLE TCP_USER_TIMEOUT TCP_INFO TCP_CORK MSG_MORE"),
     (fcntl, "F_?ETPIPE_SZ F_*SEAL*"),
     (mmap, "MAP_POPULATE MADV_REMOVE MADV_*HUGEPAGE MADV_DONTFORK"),
@@ -122,8 +121,7 @@ def _imitate():
             for name in fnmatch.filter(dir(module), pattern):
                 delattr(module, name)
     os.__all__ = [name for name in os.__all__ if hasattr(os, name)]
-    if sys.version_info >= (3, 13):
-        os.process_cpu_count = os.cpu_count
+    os.process_cpu_count = os.cpu_count
     os.stat = stat
     for functions in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks):
         functions.add(stat)

@@ -24,7 +24,7 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: pip install -e ".[dev]"
       - run: make check
 
@@ -52,7 +52,7 @@ jobs:
     runs-on: ubuntu-latest
     # The scripts are for Debian. Tests of services and limits create namespaces and mounts.
     container:
-      image: python:3.11-bookworm
+      image: python:3.14-bookworm
       options: --privileged --init --shm-size=4g
     timeout-minutes: 60
     env:
@@ -79,9 +79,9 @@ jobs:
           - pip install ".[demo]" && ipclusterz demo
           - pip install ".[test]" && pytest
         system:
-          - { os: macos-latest, python: "3.13", shell: "zsh -e {0}" }
-          - { os: windows-latest, python: "3.11", shell: cmd }
-          - { os: windows-latest, python: "3.13", shell: pwsh }
+          - { os: macos-latest, python: "3.15", shell: "zsh -e {0}" }
+          - { os: windows-latest, python: "3.14", shell: cmd }
+          - { os: windows-latest, python: "3.15", shell: pwsh }
     runs-on: ${{ matrix.system.os }}
     timeout-minutes: 45
     defaults:

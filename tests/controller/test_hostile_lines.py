@@ -188,7 +188,7 @@ def test_a_stranger_can_make_the_controller_hold_one_piece_at_most(
             try:
                 for _ in range(100):
                     line.sendall(bytes(MIB))
-            except (BrokenPipeError, ConnectionResetError):
+            except BrokenPipeError, ConnectionResetError:
                 pass
             else:
                 pytest.fail("100 MiB were taken from somebody unknown")

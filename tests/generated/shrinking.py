@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from generated.comparing import Verdict
 from generated.runner import Case
 
 WIDTHS = (4, 1)  # how many neighbouring steps each pass tries to delete at once
-Step = TypeVar("Step")
 
 
-def delete_steps(
+def delete_steps[Step](
     steps: list[Step], attempt: Callable[[list[Step]], list[Step] | None]
 ) -> list[Step]:
     """Return the steps that a failure needs. The last one shows the failure, so it stays.

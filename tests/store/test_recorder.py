@@ -3,7 +3,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import pytest
@@ -40,8 +40,6 @@ from parallelz.store.restored import (
     RestoredFunction,
 )
 from parallelz.store.sqlite.store import SqliteStore
-
-T = TypeVar("T")
 
 
 class FailingStore(DictStore):
@@ -90,7 +88,7 @@ def answer(recorder: Recorder, question: Question, **asked: object) -> Any:
     return msgspec.msgpack.decode(reply.data)
 
 
-def answered(recorder: Recorder, question: Question, asked: object, kind: type[T]) -> T:
+def answered[T](recorder: Recorder, question: Question, asked: object, kind: type[T]) -> T:
     message = AskHistory(7, question, msgspec.msgpack.encode(asked))
     ((reply, buffers),) = recorder.handle([message], 0.0)
     assert isinstance(reply, Reply)

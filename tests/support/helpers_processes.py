@@ -14,7 +14,7 @@ def words_of(process: psutil.Process) -> list[str]:
     """Return its command line: empty if it is hidden, or has ended, as it may at any moment."""
     try:
         return process.cmdline()
-    except (psutil.Error, OSError):  # the latter under Wine, while it exits
+    except psutil.Error, OSError:  # the latter under Wine, while it exits
         return []
 
 

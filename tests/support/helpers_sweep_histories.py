@@ -83,7 +83,7 @@ def check_history(steps, **workers):
             calls.reset(count if event == "interrupt" else -1)
             try:
                 rows, _ = run(cells if event == "as cells" else grid, cache=cache, accept=word)
-            except (KeyboardInterrupt, parallelz.RemoteError):  # the latter from a fork
+            except KeyboardInterrupt, parallelz.RemoteError:  # the latter from a fork
                 rows = None
             assert stored.isdisjoint(calls.cells)
             assert len({*calls.cells}) == len(calls.cells)

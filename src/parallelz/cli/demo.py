@@ -73,7 +73,7 @@ def demo(args: argparse.Namespace) -> int:
         with TemporaryDirectory(prefix="parallelz-demo-") as own_dir:
             try:
                 _run_steps(args.n, args.files, Path(own_dir), output_dir)
-            except (ParallelzError, TimeoutError):
+            except ParallelzError, TimeoutError:
                 _keep_logs(Path(own_dir) / PROFILE, output_dir)
                 raise
             finally:

@@ -6,7 +6,6 @@ import argparse
 import importlib
 import sys
 from collections.abc import Callable, Sequence
-from typing import TypeAlias
 
 from parallelz.cli import common, configured
 from parallelz.launch.names import ClusterOptions
@@ -14,7 +13,7 @@ from parallelz.options.flags import add_flags, refusing
 from parallelz.options.history import to_store
 from parallelz.options.values import to_count, to_port, to_seconds
 
-Commands: TypeAlias = "argparse._SubParsersAction[common.Parser]"
+type Commands = argparse._SubParsersAction[common.Parser]
 
 MODULES = {
     **{name: name for name in ("demo", "metrics", "top")},

@@ -19,7 +19,7 @@ import sys
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Concatenate, Self, cast
 
 from parallelz import settings
 from parallelz.client.suggestions import OF_CLUSTERS, explaining
@@ -57,12 +57,8 @@ if TYPE_CHECKING:
 
 _SILENT_ENDS = (None, SystemExit)  # of a block; after others, Python shows a traceback
 
-P = ParamSpec("P")
-R = TypeVar("R")
-C = TypeVar("C")
 
-
-def awaited(
+def awaited[C, **P, R](
     method: Callable[Concatenate[C, P], R],
 ) -> Callable[Concatenate[C, P], Coroutine[object, object, R]]:
     """Return the awaitable version of a method ``name_sync``, which runs it in a thread."""
@@ -84,7 +80,7 @@ def awaited(
     return twin
 
 
-class _OfControl(Generic[R]):
+class _OfControl[R]:
     """A descriptor that forwards an attribute of `Cluster` to the cluster's control object."""
 
     def __set_name__(self, owner: type, name: str) -> None:

@@ -147,7 +147,7 @@ class RemoteControl:
         """Ask the other host for the fields of an `Outlook`; () if no watcher is there."""
         try:
             return tuple(self._call("engine_outlook", waited_s, present_count))
-        except (NoCluster, OnAnotherNode):
+        except NoCluster, OnAnotherNode:
             return ()
 
     def engine_count(self, n: int | None) -> int:

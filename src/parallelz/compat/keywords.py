@@ -6,10 +6,7 @@ import re
 from collections.abc import Callable
 from functools import wraps
 from pathlib import Path
-from typing import Any, ParamSpec, TypeVar
-
-P = ParamSpec("P")
-R = TypeVar("R")
+from typing import Any
 
 Alias = Callable[[Any, dict[str, Any]], None]
 """Given the value of a keyword, changes the other keywords of the call."""
@@ -83,7 +80,7 @@ _ALIASES: dict[str, dict[str, Alias]] = {
 }
 
 
-def ipyparallel_keywords(method: Callable[P, R]) -> Callable[P, R]:
+def ipyparallel_keywords[**P, R](method: Callable[P, R]) -> Callable[P, R]:
     """Decorate a method so that it also accepts ipyparallel's names for its keywords.
 
     For example, ``Client(url_file=...)`` becomes ``Client(connection_info=...)``.

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Callable, Collection
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import msgspec
 
 from parallelz.errors import ClusterError
 from parallelz.options.option import OptionField, options_of
-
-T = TypeVar("T")
 
 
 class Parser(Protocol):
@@ -55,7 +53,7 @@ def _add_flag(parser: Parser, field: OptionField) -> None:
     parser.add_argument(*field.flags, **about)
 
 
-def refusing(parse: Callable[[str], T]) -> Callable[[str], T]:
+def refusing[T](parse: Callable[[str], T]) -> Callable[[str], T]:
     """Wrap the converter of a flag's value, so that argparse reports its errors to the user."""
 
     def parsed(text: str) -> T:

@@ -54,7 +54,7 @@ def suggesting_with(advise: Callable[[str], str]) -> Callable[[Callable[P, T]], 
     return lambda function: suggesting(function, advise)
 
 
-def suggesting(
+def suggesting[**P, T](
     function: Callable[P, T], advise: Callable[[str], str] = lambda name: ""
 ) -> Callable[P, T]:
     """Wrap `function`, so that an unknown keyword raises a TypeError with a hint.
@@ -124,7 +124,7 @@ def _is_signal(number: int) -> bool:
     return number in signal.valid_signals() or number in NUMBERS.values()
 
 
-def named(name: str, convert: Callable[[Any], T], given: object) -> T:
+def named[T](name: str, convert: Callable[[Any], T], given: object) -> T:
     """Return ``convert(given)``, and put the argument's `name` in front of a ClusterError."""
     try:
         return convert(given)
@@ -286,7 +286,7 @@ def _whole(value: Countable, least: int, expected: str, *, most: float = math.in
 def _number(value: Measurable) -> float:
     try:
         return math.nan if isinstance(value, bool) else float(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return math.nan
 
 

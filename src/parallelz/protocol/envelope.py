@@ -19,7 +19,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -37,14 +36,13 @@ from parallelz.protocol.messages import Message
 from parallelz.protocol.safe_strings import plain, sendable_text
 
 Item = tuple[Message, Sequence[Buffer]]
-M = TypeVar("M", bound=Message)
 
 DECODE_ERRORS = (msgspec.MsgspecError, RecursionError, UnicodeDecodeError)
 """The errors of msgspec for malformed data, deep nesting and (older versions) invalid
 strings."""
 
 
-class Envelope(msgspec.Struct, Generic[M], frozen=True, array_like=True):
+class Envelope[M: Message](msgspec.Struct, frozen=True, array_like=True):
     """A numbered group of messages that one process sends to another in one transmission."""
 
     number: int  # from 1; 0: never sent again (greetings, acknowledgements)

@@ -27,7 +27,7 @@ class TaskState(enum.StrEnum):
     ENDED = "ended"
 
 
-# Plain names, because looking up an enum member is several times slower (Python 3.11).
+# Plain names, because looking up an enum member is slower.
 WAITING = TaskState.WAITING
 READY = TaskState.READY
 PLACED = TaskState.PLACED

@@ -4,12 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import islice
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-def chunked(items: Iterable[T], length: int) -> Iterator[tuple[T, ...]]:
+def chunked[T](items: Iterable[T], length: int) -> Iterator[tuple[T, ...]]:
     """Divide `items` into parts of `length`; the last one may be shorter.
 
     >>> list(chunked("abcde", 2))

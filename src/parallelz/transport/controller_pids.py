@@ -30,6 +30,6 @@ def have_ended(runtime_dir: Path) -> bool:
     """Return whether the controller and its parent are both known to have ended."""
     try:
         pids = msgspec.json.decode((runtime_dir / _NAME).read_bytes(), type=dict[int, str])
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return False
     return not any(is_alive(pid, started) for pid, started in pids.items())

@@ -12,7 +12,6 @@ import math
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -32,14 +31,13 @@ from parallelz.transport.advice import explained_refusal
 
 logger = logging.getLogger(__name__)
 
-M = TypeVar("M", bound=Message)
 
 GREETING_PERIOD_S = 2.0  # after which a hello without an answer is repeated
 ACK_DELAY_S = 0.1  # after which acknowledgements get their own envelope
 UNSENT_ACKS_MAX = 32
 
 
-class LinkEnd(ABC, Generic[M]):
+class LinkEnd[M: Message](ABC):
     """A peer's end of a reliable channel to the controller, which survives reconnections.
 
     Owned by one thread at a time.

@@ -168,7 +168,7 @@ def _memory_for(nbytes: int) -> memoryview:
     """Allocate `nbytes` for an incoming frame; return an empty view if memory is short."""
     try:
         return new_block(nbytes)
-    except (OSError, MemoryError):
+    except OSError, MemoryError:
         return memoryview(b"")
 
 

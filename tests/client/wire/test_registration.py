@@ -10,7 +10,6 @@ import weakref
 from collections import deque
 from collections.abc import Callable
 from types import FrameType
-from typing import Any
 
 import pytest
 
@@ -94,9 +93,7 @@ def watch(kind: str, monkeypatch: pytest.MonkeyPatch) -> Callable[[], object]:
     if kind in ("settrace", "setprofile"):
         getattr(sys, kind)(lambda *_: None)
         return lambda: getattr(sys, kind)(None)
-    monitoring: Any = getattr(sys, "monitoring", None)
-    if monitoring is None:
-        pytest.skip("since Python 3.12")
+    monitoring = sys.monitoring
     number = {"debugger": monitoring.DEBUGGER_ID, "coverage": monitoring.COVERAGE_ID}[kind]
     monitoring.use_tool_id(number, kind)
     monitoring.set_events(number, monitoring.events.PY_START)

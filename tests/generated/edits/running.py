@@ -119,7 +119,7 @@ class Runner:
             try:
                 for cell in cells:
                     run_cell(cell)
-            except (Exception, KeyboardInterrupt):  # noqa: BLE001 - the notebook stays open
+            except Exception, KeyboardInterrupt:  # noqa: BLE001 - the notebook stays open
                 print(traceback.format_exc())
 
     def _begin_step(self, steps: list[Step], number: int, is_loop: bool) -> None:

@@ -7,7 +7,6 @@ import os
 import platform
 import sys
 import threading
-import time
 import tracemalloc
 import warnings
 from functools import partial
@@ -706,25 +705,6 @@ def test_a_caught_error_of_the_data_is_stored(service, script, cached_map):
 def test_a_computation_is_not_traced(cached_map):
     source = "import sys\ndef f(x):\n    try: return sys.gettrace()\n    except OSError: pass"
     assert cached_map(defined(source)["f"], [1]) == [None]
-
-
-@untraced
-def test_only_one_thread_at_a_time_sets_its_tracer(script, cached_map, monkeypatch):
-    inside, overlaps = [], []
-
-    def settrace(function):  # Python 3.11 raises an error at an overlap
-        inside.append(function)
-        time.sleep(0.002)
-        overlaps.append(len(inside) > 1)
-        sys.settrace(function)
-        inside.pop()
-
-    monkeypatch.setattr(
-        caught_errors, "sys", SimpleNamespace(**vars(sys) | {"settrace": settrace})
-    )
-    assert None not in cached_map(script(CATCHING["except"])["ask"], "abcdefgh")
-    assert overlaps
-    assert not any(overlaps)
 
 
 @untraced

@@ -112,7 +112,7 @@ class Load:
         else:
             try:
                 result = self._rc[chance.choice(ids)].apply_async(self._work, *args)
-            except (EngineError, IndexError):
+            except EngineError, IndexError:
                 return  # that engine has just left
         self.results[number] = result
         self.expected[number] = value

@@ -319,10 +319,6 @@ def test_functions_of_one_factory_keep_their_own_annotations(engine):
 
 
 def test_an_alias_that_comes_back_is_the_same_object():
-    source = (
-        "type V[T] = list[V[T]]"
-        if sys.version_info >= (3, 12)
-        else "V = typing.NewType('V', int)"
-    )
+    source = "type V[T] = list[V[T]]"
     program = Program("one-", START + source)
     assert payload.load(*payload.dump(program.module.V)) is program.module.V

@@ -65,7 +65,7 @@ class SideEffects:
         hasher.seen = {key: ("shared", each) for key, each in skipped.items()}
         try:
             return hasher.digest(value, "an argument")
-        except (RuntimeError, CannotCache):  # a task is changing its size, or has opened a file
+        except RuntimeError, CannotCache:  # a task is changing its size, or has opened a file
             return None
 
     def compare_item(self, row: tuple[object, ...], before: bytes | None) -> None:
@@ -83,7 +83,7 @@ class SideEffects:
     def _first_change(self) -> str:
         try:
             now = Fingerprint(self._f, live=self._live.later()).parts
-        except (RuntimeError, CannotCache):
+        except RuntimeError, CannotCache:
             return "a variable"
         for label, digest in self._parts.items():
             if now.get(label, digest) != digest and not label.startswith(_UNCOMPARED):

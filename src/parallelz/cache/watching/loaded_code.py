@@ -56,7 +56,7 @@ def text_in(file: str) -> str:
     try:
         with tokenize.open(file) as opened:
             return opened.read()
-    except (OSError, SyntaxError, UnicodeError):
+    except OSError, SyntaxError, UnicodeError:
         return ""
 
 

@@ -69,7 +69,7 @@ class OwnActors:
             )
         try:
             caller.finish_closing()
-        except (ClientClosed, ClusterError, Warning):
+        except ClientClosed, ClusterError, Warning:
             raise
         except Exception as error:  # noqa: BLE001 - of the user's code; the others must close
             cause = f"{type(error).__name__}: {text_of(error)}"

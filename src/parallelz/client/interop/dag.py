@@ -10,16 +10,14 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Hashable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.views.balanced import LoadBalancedView
 from parallelz.client.views.graphs import Graph, HasMetadata, predecessors_of, runs_of
 
-N = TypeVar("N", bound=Hashable)
 
-
-def submit_graph(
+def submit_graph[N: Hashable](
     view: LoadBalancedView, graph: Graph[N], jobs: Mapping[N, Callable[[], object]]
 ) -> dict[N, AsyncResult]:
     """Submit one task per node of `graph`, to start when its predecessors have succeeded.
@@ -30,7 +28,7 @@ def submit_graph(
     return view.submit_graph(graph, jobs)
 
 
-def validate_graph(graph: Graph[N], results: Mapping[N, HasMetadata]) -> None:
+def validate_graph[N: Hashable](graph: Graph[N], results: Mapping[N, HasMetadata]) -> None:
     """Check that each task started after its predecessors had completed.
 
     Parameters
@@ -58,7 +56,7 @@ def validate_graph(graph: Graph[N], results: Mapping[N, HasMetadata]) -> None:
                 )
 
 
-def plot_dag(
+def plot_dag[N: Hashable](
     graph: Graph[N],
     results: Mapping[N, HasMetadata],
     path: str | os.PathLike[str] | None = None,

@@ -72,7 +72,7 @@ def check_keywords(function: Any, filled_count: int, keywords: Mapping[str, obje
     given = [name for name, value in keywords.items() if value is not None]
     try:
         parameters = inspect.signature(function).parameters if given else {}
-    except (TypeError, ValueError):  # many built-in functions have no signature
+    except TypeError, ValueError:  # many built-in functions have no signature
         return
     for place, (name, parameter) in enumerate(parameters.items()):
         is_filled = place < filled_count and parameter.kind is not parameter.KEYWORD_ONLY

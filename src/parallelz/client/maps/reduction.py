@@ -6,7 +6,6 @@ import functools
 import itertools
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
-from typing import TypeVar
 
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.map_results import ItemOf, as_arguments, has_results
@@ -20,14 +19,13 @@ FAN_IN = 4  # results that one task combines; each of them is held until that ta
 FAN_IN_MAX = 32  # the same for results that exist already
 WINDOW_BYTES = 32 * 1024**2  # of an iterator's items that are read before they are combined
 
-T = TypeVar("T")
 
 Submit = Callable[[tuple[object, ...]], AsyncResult]
 Runs = Sequence[tuple[object, Sequence[object]]]
 """Arguments for `functools.reduce`, one call per group of neighbouring items."""
 
 
-def reduced(
+def reduced[T](
     f: Callable[[T, T], T],
     sequence: Iterable[T],
     initial: Sequence[T],
@@ -135,7 +133,7 @@ def _narrowed(
     return items
 
 
-def _combined(
+def _combined[T](
     f: Callable[[T, T], T],
     items: list[T],
     engine_count: int,

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from functools import partial
-from typing import Any, Literal, TypeVar, get_args
+from typing import Any, Literal, get_args
 
 from parallelz.client.results.task_group import TaskRef, has_failed, submissions_of
 from parallelz.client.wire.pending.submission import Submission
@@ -17,7 +17,6 @@ CONTINUING_NOTE = (
     "The tasks continue as long as their cluster does; cancel() of their result ends them."
 )
 
-T = TypeVar("T")
 
 ReturnWhen = Literal["FIRST_COMPLETED", "FIRST_EXCEPTION", "ALL_COMPLETED"]
 """What to wait for, as in `concurrent.futures`."""
@@ -133,7 +132,7 @@ def settle(future: Future[Any], get: Callable[[], object]) -> None:
         future.set_exception(error)
 
 
-def all_of(is_over: Callable[[T], bool], items: Sequence[T]) -> Callable[[], bool]:
+def all_of[T](is_over: Callable[[T], bool], items: Sequence[T]) -> Callable[[], bool]:
     """Return a function that checks whether `is_over` is true for all items.
 
     Once it is true for an item, it must stay so, because each check continues where the last

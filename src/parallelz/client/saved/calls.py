@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Iterable, Iterator, Sequence
-from typing import TypeVar
 
 import msgspec
 
@@ -18,8 +17,6 @@ from parallelz.serialize.payload import Payload
 from parallelz.store.deduplication import CHUNK_BYTES_MIN, Deduplicator, Extent, restored
 from parallelz.store.log_files import Stored
 from parallelz.store.saved_maps import key_of
-
-K = TypeVar("K")
 
 _Data = bytes | list[list[Extent]]
 """A payload's data, whose frames are those of the record; or the extents of data and frames."""
@@ -96,7 +93,7 @@ def saved_tasks(saved: SavedMap, items: Iterable[int]) -> dict[int, PreparedTask
     }
 
 
-def _records(saved: SavedMap, kind: str, names: Iterable[K]) -> dict[K, Stored]:
+def _records[K](saved: SavedMap, kind: str, names: Iterable[K]) -> dict[K, Stored]:
     """Fetch stored calls, functions or shared data of a saved map, and return them by name."""
     keys = {name: key_of(kind, name) for name in names}
     found = saved.find_calls(keys.values())

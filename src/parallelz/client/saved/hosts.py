@@ -34,12 +34,12 @@ def own_home() -> Home:
     return Home.at(saved_maps.root())
 
 
-def ask_here(request: Request[T]) -> T:
+def ask_here[T](request: Request[T]) -> T:
     """Run a request for a saved map's files in this process, as they are on this host."""
     return request.run()
 
 
-def message_for(request: Request[T]) -> Callable[[int], AskSaved]:
+def message_for[T](request: Request[T]) -> Callable[[int], AskSaved]:
     """Return a function that builds the controller's message for a request on a saved map."""
     return partial(AskSaved, data=msgspec.msgpack.encode(request))
 

@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache, partial
 from queue import Empty, SimpleQueue
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from parallelz.client.maps.imap import Feed, Group
 from parallelz.client.maps.spare_items import AHEAD_PER_WORKER
@@ -209,7 +209,7 @@ class _Tasks:
                     write_safely(kind, text)
 
 
-class PoolResult(Generic[T]):
+class PoolResult[T]:
     """A handle for a call of `Pool.apply_async`, `Pool.map_async` or `Pool.starmap_async`.
 
     It behaves like the ``AsyncResult`` of `multiprocessing`: `get` waits for the value, and the

@@ -32,7 +32,7 @@ class CallbackThread:
     def call(self, function: Callable[[], object]) -> None:
         """Call `function` soon, in the thread. Its errors are logged.
 
-        Since version 3.12, Python starts no thread while a program exits. Then `close` makes
+        Python starts no thread while a program exits. Then `close` makes
         the call.
         """
         with self._lock:

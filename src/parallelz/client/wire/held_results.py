@@ -292,7 +292,7 @@ class HeldResults:
         if copy.download is None:
             try:
                 copy.download, copy.block = Download(order), new_block(order.nbytes)
-            except (MemoryError, OSError):
+            except MemoryError, OSError:
                 if (held := self._copies.pop(order.key).held()) is not None:
                     held.loss = "does not fit into the memory of this process"
                 return

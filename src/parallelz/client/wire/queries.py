@@ -7,7 +7,7 @@ after all earlier records. So clients always read their own writes.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 
@@ -22,7 +22,6 @@ SLOW = "the history is slow to answer: it first writes all earlier tasks"
 NO_STORE = "NoStore"  # the error if the cluster has no history
 
 Record = dict[str, Any]
-T = TypeVar("T")
 
 
 def ask_recorder(
@@ -105,7 +104,7 @@ def statuses_of(connection: Connection, task_ids: Sequence[TaskId]) -> dict[Task
     return _all_known(task_ids, known_statuses(connection, task_ids))
 
 
-def _all_known(task_ids: Iterable[TaskId], found: dict[TaskId, T]) -> dict[TaskId, T]:
+def _all_known[T](task_ids: Iterable[TaskId], found: dict[TaskId, T]) -> dict[TaskId, T]:
     for task_id in task_ids:
         if task_id not in found:
             raise KeyError(f"No such message: {task_id}")
@@ -115,7 +114,7 @@ def _all_known(task_ids: Iterable[TaskId], found: dict[TaskId, T]) -> dict[TaskI
 # -- the controller --------------------------------------------------------------------
 
 
-def ask_state(connection: Connection, kind: type[T], *question: Any, **more: Any) -> T:  # noqa: ANN401
+def ask_state[T](connection: Connection, kind: type[T], *question: Any, **more: Any) -> T:  # noqa: ANN401
     """Ask the controller about its state, and return the answer as the type `kind`.
 
     `question` is a topic such as "overview", with any further fields of `AskState`.

@@ -21,11 +21,7 @@ from parallelz.system.python.signal_delay import signal_delay
 CANCELLED_NOTE = "The tasks of this call were cancelled."
 
 # Returns the events that a tool monitors: tool 0 is the debugger, 1 measures coverage.
-_events_of: Callable[[int], object]
-if sys.version_info >= (3, 12):
-    _events_of = sys.monitoring.get_events
-else:
-    _events_of = dict[int, int]().get  # there are no such tools
+_events_of = sys.monitoring.get_events
 
 
 class Registration:

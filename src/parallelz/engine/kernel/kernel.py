@@ -134,7 +134,7 @@ class EngineKernel(Kernel):  # type: ignore[misc]
                 notice_s = float("inf")
                 shown.write("stderr", "The engine is running a task; this cell comes next.\n")
             self._send(shown)
-        self._send(shown)  # since Python 3.14, a short cell may end before the first poll
+        self._send(shown)  # a short cell may end before the first poll
         self._cell = None
         error = KeyboardInterrupt() if reply.cancelled() else reply.exception()
         if error is None:

@@ -88,5 +88,5 @@ def working_directory() -> str:
 def _is_installed(name: str) -> bool:
     try:
         return name in sys.modules or importlib.util.find_spec(name) is not None
-    except (ImportError, ValueError):  # from a custom finder, or a module without a spec
+    except ImportError, ValueError:  # from a custom finder, or a module without a spec
         return True

@@ -462,7 +462,7 @@ def _write(stdin: IO[str], script: str) -> None:
         stdin.write(script)
 
 
-def _read(command: Sequence[str], output: str, read: Callable[[str], T]) -> T:
+def _read[T](command: Sequence[str], output: str, read: Callable[[str], T]) -> T:
     """Return the `output` of a batch system's `command`, as parsed by the function `read`."""
     try:
         return read(output)

@@ -41,7 +41,7 @@ from parallelz.launch.ssh.engines import (
     server_of,
 )
 from parallelz.system.backoff import Backoff
-from parallelz.system.calls import never_block, signal_pipe
+from parallelz.system.calls import signal_pipe
 from parallelz.system.processes.commands import module_arguments
 from parallelz.system.processes.parenthood import is_orphan
 from parallelz.system.processes.process_signals import SIGCHLD
@@ -151,7 +151,7 @@ class ControllerKeeper:
         assert process.stdin is not None
         assert process.stdout is not None
         self._orders_fd, self._answers = process.stdin.fileno(), Lines(process.stdout.fileno())
-        never_block(self._orders_fd)  # the login may be stuck
+        os.set_blocking(self._orders_fd, False)  # the login may be stuck
         self._say(first + msgspec.json.encode(self._order))
         logger.info("= logging in to %s", self._options.host)
         return process

@@ -45,11 +45,7 @@ def reduce_type_form(form: Any) -> object:  # noqa: ANN401 - see `KINDS`
     parameters = getattr(form, "__type_params__", ())
     if _is_declared(form):
         source = f"type _[{_declaration(form, values)}] = None"
-    elif (
-        kind.__name__ == "TypeAliasType"
-        and all(map(_is_declared, parameters))
-        and _has_syntax()
-    ):
+    elif kind.__name__ == "TypeAliasType" and all(map(_is_declared, parameters)):
         listed = ", ".join(_declaration(each, values) for each in parameters)
         value = _variable(form, "__value__", values)
         source = f"type {form.__name__}{listed and f'[{listed}]'} = {value}"
@@ -93,16 +89,12 @@ def _is_by_value(form: Any) -> bool:  # noqa: ANN401 - as above
     return home in MAIN_MODULES or goes_by_value(home) or not is_named
 
 
-def _has_syntax() -> bool:
-    return sys.version_info >= (3, 12)
-
-
 def _is_declared(form: object) -> bool:
     """Return whether this is a type parameter such as the ``T`` in ``class Box[T]``.
 
     The receiver recreates it by running the same syntax, not by calling `TypeVar`.
     """
-    return _has_syntax() and type(form).__name__ in _STARS and form.__module__ == "typing"
+    return type(form).__name__ in _STARS and form.__module__ == "typing"
 
 
 def _variable(form: Any, attribute: str, values: dict[str, object]) -> str:  # noqa: ANN401
@@ -165,8 +157,6 @@ def _reduce_constructed(form: Any) -> object:  # noqa: ANN401 - as above
         args = getattr(form, "__constraints__", ())
     found = {name: getattr(form, f"__{name}__", None) for name in _KEYWORDS}
     keywords = {name: each for name, each in found.items() if each not in (None, False, ())}
-    if sys.version_info < (3, 13):  # `typing_extensions` has only added the attribute
-        keywords.pop("default", None)
     make = functools.partial(kind, form.__name__, *args, **keywords)
     return (_construct, (name_of(form), make, form.__module__))
 

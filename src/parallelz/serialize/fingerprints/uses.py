@@ -179,7 +179,7 @@ class Surroundings:
         """
         try:
             return _stat(self.path(name))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
 
     def inode(self, name: str) -> int:

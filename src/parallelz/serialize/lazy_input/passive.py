@@ -52,7 +52,7 @@ _OF_LIBRARIES = (
 _BY_INDEX = "iterator"  # Python's own, for arrays and other objects with `__getitem__`
 _ARRANGING = (
     *("LOAD_FAST", "LOAD_CONST", "LOAD_SMALL_INT", "LOAD_GLOBAL", "LOAD_DEREF", "STORE_FAST"),
-    *("BUILD_TUPLE", "BUILD_LIST", "BUILD_MAP", "BUILD_CONST_KEY_MAP", "COPY_FREE_VARS"),
+    *("BUILD_TUPLE", "BUILD_LIST", "BUILD_MAP", "COPY_FREE_VARS"),
     *("GET_ITER", "FOR_ITER", "END_FOR", "JUMP_BACKWARD", "POP_TOP", "POP_ITER"),
     *(
         "RESUME",

@@ -46,7 +46,7 @@ def codes_in(text: str) -> list[CodeType]:
     try:
         with warnings.catch_warnings(action="ignore"):  # running it has given them
             code = compile(text, "", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT, dont_inherit=True)
-    except (SyntaxError, ValueError):  # a cell that has failed
+    except SyntaxError, ValueError:  # a cell that has failed
         return []
     return [*nested_in(code)]
 

@@ -1,6 +1,6 @@
-"""Reads and sets annotations, which Python 3.14 evaluates only on demand.
+"""Reads and sets annotations, which Python evaluates only on demand.
 
-There, a function ``__annotate__`` computes them. It may fail, and it refers to the whole script
+A function ``__annotate__`` computes them. It may fail, and it refers to the whole script
 or class. So the sender evaluates it, and a name without a value travels as text.
 """
 
@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import re
 import sys
+from annotationlib import Format, call_annotate_function
 from collections.abc import Iterator, Mapping, Set
 from types import FunctionType, ModuleType
 from typing import Any, ForwardRef, get_args
@@ -17,7 +18,6 @@ from parallelz.protocol.safe_strings import brief_repr
 from parallelz.serialize.bytecode import is_annotation
 from parallelz.system.signals.signal_errors import pass_on_signal_error
 
-ARE_LAZY = sys.version_info >= (3, 14)
 IN_CLASSES = ("__annotations__", "__annotations_cache__", "__annotate_func__")
 """The attributes in which Python keeps the annotations of a class."""
 
@@ -26,18 +26,16 @@ _READERS = frozenset(
 )
 _IN_SIGNATURES = frozenset(["annotation", "return_annotation"])
 _OF_TYPES = ("types", "typing", "typing_extensions", "collections.abc")
-_VALUE, _FORWARDREF, _STRING = 1, 3, 4  # of `annotationlib.Format`
 
 
 def evaluated(owner: FunctionType | type) -> Mapping[str, object]:
     """Return the annotations of a function or class, if Python can evaluate them.
 
-    Python 3.14 evaluates them on demand, which may fail, as for an undefined name. Then return
+    Python evaluates them on demand, which may fail, as for an undefined name. Then return
     ``{"": owner.__annotate__}``, from which `annotations_of` can still get them.
     """
-    is_stored = not ARE_LAZY and type(owner) is not FunctionType
     try:
-        found = vars(owner).get("__annotations__") if is_stored else owner.__annotations__
+        found = owner.__annotations__
     except Exception as error:  # noqa: BLE001 - annotations are the user's code
         pass_on_signal_error(error)
         return {"": getattr(owner, "__annotate__", None)}
@@ -47,19 +45,17 @@ def evaluated(owner: FunctionType | type) -> Mapping[str, object]:
 def annotations_of(owner: Any) -> Mapping[str, object]:  # noqa: ANN401 - a function or class
     """Return the annotations of a function or class, in a form that can be sent with it.
 
-    `owner` may also be an ``__annotate__`` function, with which Python 3.14 computes them on
+    `owner` may also be an ``__annotate__`` function, with which Python computes them on
     demand. If that fails, as for an undefined name, they are returned as forward references or
     strings, and as a last resort as an empty dict.
     """
-    annotate = owner if is_annotate(owner) else None
+    annotate: Any = owner if is_annotate(owner) else None
     if annotate is None and "" not in (found := evaluated(owner)):
         return found
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format, call_annotate_function
-
-        for form in (_VALUE, _FORWARDREF, _STRING):
-            with contextlib.suppress(Exception):
-                return call_annotate_function(annotate or found[""], Format(form))
+    annotate = annotate or found[""]
+    for form in (Format.VALUE, Format.FORWARDREF, Format.STRING):
+        with contextlib.suppress(Exception):
+            return call_annotate_function(annotate, form)
     return {}
 
 
@@ -91,8 +87,8 @@ def types_named_by(owner: FunctionType | type) -> Iterator[tuple[dict[str, Any],
 
 
 def is_annotate(value: object) -> bool:
-    """Return whether this is an ``__annotate__`` function, which Python 3.14 generates."""
-    return ARE_LAZY and type(value) is FunctionType and is_annotation(value.__code__)
+    """Return whether this is an ``__annotate__`` function, which Python generates."""
+    return type(value) is FunctionType and is_annotation(value.__code__)
 
 
 class Annotate:
@@ -111,15 +107,12 @@ class Annotate:
         `form` is a value of `annotationlib.Format`.
         """
         named = self.annotations.items()
-        return {name: as_text(each) if form == _STRING else each for name, each in named}
+        return {name: as_text(each) if form == Format.STRING else each for name, each in named}
 
 
 def set_annotations(function: Any, annotations: Mapping[str, object]) -> None:  # noqa: ANN401
     """Give an unpickled function the type annotations that were sent with it."""
-    if ARE_LAZY:
-        function.__annotate__ = Annotate(annotations)
-    else:
-        function.__annotations__ = annotations
+    function.__annotate__ = Annotate(annotations)
 
 
 def as_text(annotation: object) -> str:
@@ -137,10 +130,10 @@ def as_text(annotation: object) -> str:
 def reduce_forward_ref(name: Any) -> object:  # noqa: ANN401 - differs between Pythons
     """Return a reduce value that pickles a `ForwardRef` as its text alone.
 
-    On Python 3.14, such a reference to an undefined name may hold the globals, class or cell in
+    Such a reference to an undefined name may hold the globals, class or cell in
     which it arose, and these must not be sent with it. One that holds none is pickled as usual.
     """
     held = (getattr(name, each, None) for each in ("__globals__", "__owner__", "__cell__"))
     if all(each is None for each in held):
         return name.__reduce_ex__(5)
-    return (ForwardRef, (name.evaluate(format=_STRING),))
+    return (ForwardRef, (name.evaluate(format=Format.STRING),))

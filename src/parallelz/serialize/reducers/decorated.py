@@ -124,7 +124,7 @@ def _set_dispatcher(dispatcher: Any, values: tuple[Any, ...]) -> None:  # noqa: 
 
 
 def reduce_dispatching_method(method: Any) -> Reduced:  # noqa: ANN401 - `singledispatchmethod`
-    """Return a reduce value for a `singledispatchmethod`, without its cache (Python 3.13)."""
+    """Return a reduce value for a `singledispatchmethod`, without its cache."""
     return (_dispatching_method, (method.func, method.dispatcher))
 
 
@@ -135,11 +135,6 @@ def _dispatching_method(function: Callable[..., Any], dispatcher: Any) -> object
 
 
 def reduce_cached_property(cached: functools.cached_property[Any]) -> Reduced:
-    """Return a reduce value that rebuilds a `functools.cached_property` from its function.
-
-    Before Python 3.12, it holds a lock, which cannot be pickled.
-    """
-    state = {
-        name: value for name, value in vars(cached).items() if name not in ("func", "lock")
-    }
+    """Return a reduce value that rebuilds a `functools.cached_property` from its function."""
+    state = {name: value for name, value in vars(cached).items() if name != "func"}
     return (functools.cached_property, (cached.func,), state)

@@ -5,11 +5,9 @@ So an object can submit its own methods: ``self.view.map(self.simulate, seeds)``
 
 from __future__ import annotations
 
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from parallelz.protocol.safe_strings import text_of
-
-Kind = TypeVar("Kind", bound=type)
 
 NOT_SENT = (
     "clients and their views cannot be sent to another process; create a Client() there instead"
@@ -21,7 +19,7 @@ kinds: set[type] = set()
 """The classes whose objects stay."""
 
 
-def never_sent(kind: Kind) -> Kind:
+def never_sent[Kind: type](kind: Kind) -> Kind:
     """Mark a class, such as `Client`, whose objects must never be sent to another process."""
     kinds.add(kind)
     return kind

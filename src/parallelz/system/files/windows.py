@@ -14,7 +14,6 @@ import sys
 import time
 from collections.abc import Callable
 from ctypes.wintypes import BOOL, DWORD, HANDLE, LPCWSTR, LPVOID
-from typing import TypeVar
 
 from parallelz.system import win32
 from parallelz.system.backoff import Backoff
@@ -22,7 +21,6 @@ from parallelz.system.files.privacy import windows as access_lists
 
 assert sys.platform == "win32"
 
-T = TypeVar("T")
 
 NO_FOLLOW = 0x0020_0000  # FILE_FLAG_OPEN_REPARSE_POINT, which is no flag of `os.open`
 PATIENCE_S = 2.0  # with a file that another process has open
@@ -142,7 +140,7 @@ def remove(path: str | os.PathLike[str]) -> None:
         _patiently(lambda: os.unlink(path))
 
 
-def _patiently(attempt: Callable[[], T]) -> T:
+def _patiently[T](attempt: Callable[[], T]) -> T:
     """Repeat a call while its file is in use, which looks like a lack of permission."""
     backoff, until_s = Backoff(0.001, 0.05), time.monotonic() + PATIENCE_S
     while time.monotonic() < until_s:

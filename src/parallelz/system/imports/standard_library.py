@@ -21,7 +21,7 @@ def is_in_standard_library(file: str) -> bool:
 def _leads_there(folder: str) -> bool:
     try:
         return os.path.isabs(folder) and _resolved(folder).startswith(_target())
-    except (OSError, ValueError):  # the name of a code object's file may be any text
+    except OSError, ValueError:  # the name of a code object's file may be any text
         return False
 
 

@@ -60,7 +60,7 @@ def is_unchanged(mapping: mmap.mmap) -> bool:
         nbytes = _ENTRY_BYTES * -(-len(mapping) // mmap.PAGESIZE)
         with open("/proc/self/pagemap", "rb", buffering=0) as file:
             entries = read_at(file.fileno(), nbytes, _ENTRY_BYTES * first)
-    except (ImportError, OSError, ValueError):  # the last: a task has closed it
+    except ImportError, OSError, ValueError:  # the last: a task has closed it
         return False
     flags = set(entries[_ENTRY_BYTES - 1 if sys.byteorder == "little" else 0 :: _ENTRY_BYTES])
     used = [each for each in flags if each & (_PRESENT | _SWAPPED)]

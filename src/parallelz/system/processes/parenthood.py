@@ -25,7 +25,7 @@ def is_parent(pid: int) -> bool:
         try:
             with windows.Handle(pid) as parent, windows.Handle(os.getpid()) as own:
                 return not parent.has_ended() and parent.started_s() <= own.started_s()
-        except (ProcessLookupError, PermissionError):
+        except ProcessLookupError, PermissionError:
             return False
     else:
         return os.getppid() == pid

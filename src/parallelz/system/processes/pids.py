@@ -82,9 +82,9 @@ def state_of(pid: int) -> State:
     if sys.platform == "linux":
         try:
             return _STATES.get(_stat_fields(pid)[0], "other")
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             return "ended"
-        except (OSError, IndexError):  # it is hidden, or no more files can be opened
+        except OSError, IndexError:  # it is hidden, or no more files can be opened
             return "other"
     else:
         import psutil
@@ -99,7 +99,7 @@ def state_of(pid: int) -> State:
             return states.get(psutil.Process(pid).status(), "other")
         except psutil.NoSuchProcess:
             return "ended"
-        except (OSError, psutil.Error):
+        except OSError, psutil.Error:
             return "other"
 
 

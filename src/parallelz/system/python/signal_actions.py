@@ -52,7 +52,7 @@ def _system() -> tuple[Callable[[int, object, object], object], Callable[[], Any
 
         # A `PyDLL` keeps the GIL, so no other thread runs while an action is missing.
         return ctypes.PyDLL(None).sigaction, ctypes.c_size_t * _ACTION_WORDS
-    except (AttributeError, ImportError, OSError, TypeError):
+    except AttributeError, ImportError, OSError, TypeError:
         return lambda *_: None, lambda: [0]
 
 

@@ -125,7 +125,7 @@ class Relay:
                     self.on_end(str(error))
                 self._has_ended = True
                 return None
-            except (Disconnected, LoginRefused, OSError):
+            except Disconnected, LoginRefused, OSError:
                 pass  # the login has warned, or the controller is being restarted
             except ClusterError as error:
                 if str(error) != self._trouble and not self._is_closed.is_set():
