@@ -1,6 +1,7 @@
 """The files that releases have written; see `record_release.py`.
 
 Each has a folder with its version. Three releases were 0.1.0, so theirs are numbered.
+A folder such as ``0.6.0-py3.14`` has what the same release wrote with a later Python.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from release_history import observe_all
 from parallelz import Client
 
 HERE = Path(__file__).parent
-RELEASES = sorted(file.parent for file in HERE.glob("*/about.json"))
+RELEASES = sorted(file.parent for file in HERE.glob("*/sqlite"))  # those with a history
 
 for_each_release = pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
 

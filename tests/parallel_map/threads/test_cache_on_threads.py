@@ -132,14 +132,14 @@ def test_imap_hashes_an_array_again_after_the_loop_has_edited_it(cached_imap):
     assert [sums_with(1), sums_with(2)] == [[0, 1], [0, 2]]
 
 
-@pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="keys contain bytecode")
+@pytest.mark.skipif(sys.version_info[:2] != (3, 14), reason="keys contain bytecode")
 def test_a_function_keeps_its_key_of_release_0_9(cached_map, monkeypatch):
-    monkeypatch.setattr(platform, "python_version", lambda: "3.11.7")
+    monkeypatch.setattr(platform, "python_version", lambda: "3.14.8")
     monkeypatch.setattr("parallelz.serialize.modules.program_settings._SETTINGS", {})
     source = "def ask(x, api_key='a'):\n    'Ask.'\n    return MODEL + x"
     cached_map(defined(source, MODEL="m")["ask"], "a")
     names = [each.name for each in Path("cache").glob("*/ask-*")]
-    assert names == ["ask-000000023c7e7413a69e8c4c51b953b6"]
+    assert names == ["ask-00000002d0a325c3cdd21d3e0abadf7f"]
 
 
 def test_code_without_a_module_is_cached(cached_map, capsys):
