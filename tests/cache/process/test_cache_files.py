@@ -550,6 +550,26 @@ def test_a_database_counts(project):
     connection.close()
 
 
+def test_a_database_counts_for_all_tasks_that_use_a_memoized_engine(project):
+    pytest.importorskip("sqlalchemy")
+    f = function("""
+        import sqlalchemy
+        @functools.cache
+        def engine():
+            return sqlalchemy.create_engine("sqlite:///rates.db")
+        def f(n):
+            with engine().connect() as connection:
+                return connection.exec_driver_sql("select count(*) from t").scalar()
+    """)
+    connection = f.__globals__["sqlite3"].connect("rates.db", isolation_level=None)
+    connection.execute("create table t(x)")
+    for count in (1, 2):
+        connection.execute("insert into t values (1)")
+        assert project.run(f, range(6)) == ([count] * 6, 0)
+    assert project.run(f, range(6)) == ([2] * 6, 6)
+    connection.close()
+
+
 @pytest.mark.parametrize("read", ["open(f'{n}.txt').read()", "read('0.txt')"])
 @only_shared
 def test_files_that_only_the_engines_have_are_not_stored(project, tmp_path, read):
