@@ -50,7 +50,7 @@ STANDARD = {
     "struct": "struct.calcsize('d')",
     "sys": "sys.path.append('lib')",
     "textwrap": "textwrap.dedent(' a')",
-    "thread.allocate_lock": "bool(Lock())",
+    "thread.lock": "bool(Lock())",
     "threading.Lock": "bool(threading.Lock())",
     "threading.RLock": "bool(threading.RLock())",
     "threading.local": "vars(threading.local())",

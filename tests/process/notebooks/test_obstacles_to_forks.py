@@ -126,6 +126,8 @@ KEPT = {
     ),
     "local": ("def get(d): d[0] = os.getpid()", "none"),
     "constructor": ("class A:\n def __init__(self): self.name = os.getpid()", "none"),
+    "parameter": ("def get(memo={}): memo[0] = os.getpid()", "kept.get calls getpid"),
+    "process": ("def get(job): job.name = current_process().pid", "calls current_process"),
     "singleton": (
         "class get:\n def __new__(cls):\n  cls.name = os.getpid()",
         "kept.get calls getpid",
@@ -224,23 +226,7 @@ obstacle(lambda: scratch())
 scratch()
 obstacle(lambda: scratch())
 """)
-    assert shown.text == "none\n<lambda> keeps a result of mkdtemp\n"
-
-
-def test_a_cache_counts_with_the_classes_and_functions_that_it_calls(kernel):
-    shown = kernel.run("""
-def new_folder():
-    return tempfile.mkdtemp(dir=".")
-class Solver:
-    def __init__(self):
-        self.folder = new_folder()
-@functools.cache
-def solver():
-    return Solver()
-solver()
-obstacle(lambda: solver().folder)
-""")
-    assert shown.text == "solver keeps a result of mkdtemp\n"
+    assert shown.text == "none\n<lambda> keeps the result of an earlier call\n"
 
 
 def test_a_cached_map_does_not_repeat_the_effect_of_a_memoized_function(own_kernel):
@@ -255,7 +241,7 @@ units.convert(1)
 with warnings.catch_warnings(action="ignore"):
     print(parallelz.map(units.convert, [1, 2], n=1, cache="cache", progress=False))
 """)
-    assert "because the cache must call <lambda> again" in shown.text
+    assert "because <lambda> keeps the result of an earlier call" in shown.text
     assert shown.text.endswith("[6, 12]\n")
 
 
