@@ -123,6 +123,7 @@ def test_a_setting_in_a_library_is_found_also_in_the_cache(client, monkeypatch, 
     def title(word):
         return {"title": string.Template(word).safe_substitute(), "id": os.urandom(8)}
 
+    title("")  # which compiles the pattern with the usual delimiter
     monkeypatch.setattr(string.Template, "delimiter", "%")
     for source in ("on a worker", "in the cache"):
         with parallelz.using(client), pytest.warns(parallelz.CorrectnessWarning) as caught:

@@ -1,5 +1,6 @@
 """A map is refused if workers see its items share a generator, or fill the program's list."""
 
+import builtins
 import random
 import subprocess
 import sys
@@ -35,6 +36,13 @@ def test_items_that_draw_from_one_generator_are_refused_each_time(run):
             run(lambda k: k + rng.random(), range(2))
         assert not getattr(caught.value, "results", None)
         assert "view" not in str(caught.value)
+
+
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="needs Python 3.15")
+def test_a_generator_in_a_frozendict_is_refused(run):
+    settings = builtins.frozendict(rng=np.random.default_rng(0))
+    with pytest.raises(UnsafeMap, match="random"):
+        run(lambda k: k + settings["rng"].random(), range(2))
 
 
 def test_the_earlier_warning_names_no_option_of_views():

@@ -330,7 +330,8 @@ def run(parts, kind, directory, *, has_slow_reader):
         "copy": lines_in("copy.txt"),
         "log": lines_in("run.log*"),
         "notes": sorted(re.findall(r"(?:shell |console )?note \d", errors)),
-        "warnings": sorted(re.findall(r"\w+Warning: .*", errors)),
+        # Python reports the locks of tqdm and numba in any script that a signal has killed.
+        "warnings": sorted(re.findall(r"\w+Warning: (?!resource_tracker).*", errors)),
     }
 
 

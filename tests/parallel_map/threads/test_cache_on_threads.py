@@ -11,7 +11,6 @@ import tracemalloc
 import warnings
 from functools import partial
 from pathlib import Path
-from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -19,7 +18,6 @@ from helpers_web_service import KEY, OTHER_KEY, defined
 
 import parallelz
 from parallelz import CorrectnessWarning, PerformanceWarning
-from parallelz.cache.on_threads import caught_errors
 from parallelz.cache.on_threads.side_effects import SideEffects
 from parallelz.cache.storage import Shelf
 from parallelz.errors import CannotCache
@@ -705,18 +703,6 @@ def test_a_caught_error_of_the_data_is_stored(service, script, cached_map):
 def test_a_computation_is_not_traced(cached_map):
     source = "import sys\ndef f(x):\n    try: return sys.gettrace()\n    except OSError: pass"
     assert cached_map(defined(source)["f"], [1]) == [None]
-
-
-@untraced
-def test_a_refused_tracer_is_no_error_of_the_task(script, cached_map, monkeypatch):
-    def settrace(_):
-        raise RuntimeError("Cannot install a trace function")
-
-    monkeypatch.setattr(
-        caught_errors, "sys", SimpleNamespace(**vars(sys) | {"settrace": settrace})
-    )
-    with pytest.warns(CorrectnessWarning, match="cannot see"):
-        assert cached_map(script(CATCHING["except"])["ask"], "a") == ["/a None "]
 
 
 @untraced

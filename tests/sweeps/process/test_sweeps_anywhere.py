@@ -1,5 +1,6 @@
 """A sweep gives the same rows wherever it runs, and they fit the libraries for tables."""
 
+import builtins
 import os
 import signal
 import subprocess
@@ -203,3 +204,21 @@ cube = pd.DataFrame(rows).set_index([*grid]).to_xarray()
 print(cube.peak.shape, cube.peak.sel(beta=0.5, rep=112).item())
 """
     assert run_script(tmp_path, source).stdout == "(2, 1, 1, 120) 0.5\n"
+
+
+def test_an_annotation_may_name_what_only_type_checkers_import(rc):
+    def double(a) -> OnlyForCheckers:  # noqa: F821
+        return 2 * a
+
+    options = {"context": "threads", "n": 1, "progress": False}
+    assert parallelz.sweep(double, {"a": [1]}, **options) == [{"a": 1, "result": 2}]
+    assert parallelz.map(double, [1], **options) == [2]
+    assert rc.load_balanced_view().remote(block=True)(double)(1) == 2
+
+
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="needs Python 3.15")
+def test_a_frozendict_gives_a_column_for_each_key():
+    rows = parallelz.sweep(
+        lambda a: builtins.frozendict(b=a), {"a": [1]}, context="threads", progress=False
+    )
+    assert rows == [{"a": 1, "b": 1}]

@@ -6,7 +6,9 @@ import contextlib
 import inspect
 import itertools
 import operator
+from annotationlib import Format
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from parallelz.client.results.parts import kind_of
@@ -71,7 +73,8 @@ def check_keywords(function: Any, filled_count: int, keywords: Mapping[str, obje
     """
     given = [name for name, value in keywords.items() if value is not None]
     try:
-        parameters = inspect.signature(function).parameters if given else {}
+        read = partial(inspect.signature, annotation_format=Format.FORWARDREF)
+        parameters = read(function).parameters if given else {}
     except TypeError, ValueError:  # many built-in functions have no signature
         return
     for place, (name, parameter) in enumerate(parameters.items()):
