@@ -68,3 +68,11 @@ def test_the_loop_may_edit_the_folder_of_its_next_item(lv, tmp_path, folder, cap
             if edits:
                 (folder / "0.txt").write_text("edited")
     assert "Found 1 of 2 results" in capsys.readouterr().err
+
+
+def test_the_root_from_which_a_path_was_joined_does_not_count(imap, tmp_path, folder, capsys):
+    item = Path(str(tmp_path)) / "data" / "0.txt"
+    for log in ("first", "second"):
+        (tmp_path / f"{log}.log").touch()
+        list(imap(str, [item], cache=tmp_path / "cache"))
+    assert "Found 1 of 1 results" in capsys.readouterr().err
