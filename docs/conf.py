@@ -62,7 +62,7 @@ def resolve_reference(
         return None
     target = node["reftarget"]
     first, _, last = target.rpartition(".")
-    if target.partition(".")[0] in ELSEWHERE or last in UNLINKED:
+    if target.partition(".")[0] in ELSEWHERE or not UNLINKED.isdisjoint([first, last]):
         return text
     for base in getattr(getattr(parallelz, first, None), "__mro__", ()):
         if last in vars(base) and not _is_listed(env, target):  # it is listed under its base

@@ -13,7 +13,7 @@ from parallelz.options.flags import add_flags, refusing
 from parallelz.options.history import to_store
 from parallelz.options.values import to_count, to_port, to_seconds
 
-type Commands = argparse._SubParsersAction[common.Parser]
+type Commands = "argparse._SubParsersAction[common.Parser]"
 
 MODULES = {
     **{name: name for name in ("demo", "metrics", "top")},

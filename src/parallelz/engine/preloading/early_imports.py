@@ -8,7 +8,7 @@ Libraries that the program has not imported, because a task may first set a vari
 such as ``MATPLOTLIBRC``. For the other libraries, that would be too late in a plain loop, too.
 
 Single modules, because their import may switch something on, as that of
-`sklearn.experimental.enable_iterative_imputer` does.
+`sklearn.experimental.enable_halving_search_cv` does.
 
 pyplot, because after its import, ``matplotlib.use("TkAgg")`` fails on a host without a screen.
 """

@@ -96,19 +96,19 @@ assert cluster_after_a_map() is second
 SWITCHES = """
 import sklearn
 
-def impute(width):
-    found = "sklearn.impute" in sys.modules, "matplotlib" in sys.modules
-    import sklearn.impute
-    is_enabled = "IterativeImputer" in vars(sklearn.impute)
-    import sklearn.experimental.enable_iterative_imputer
+def search(width):
+    found = "sklearn.model_selection" in sys.modules, "matplotlib" in sys.modules
+    import sklearn.model_selection
+    is_enabled = "HalvingGridSearchCV" in vars(sklearn.model_selection)
+    import sklearn.experimental.enable_halving_search_cv
     with open("style", "w") as file:
         file.write(f"lines.linewidth: {width}")
     os.environ["MATPLOTLIBRC"] = "style"
     import matplotlib.figure
     return *found, is_enabled, matplotlib.rcParams["lines.linewidth"]
 
-assert run(impute, 4) == (False, False, False, 4)
-assert run(impute, 5) == (True, False, False, 5)
+assert run(search, 4) == (False, False, False, 4)
+assert run(search, 5) == (True, False, False, 5)
 """
 
 
