@@ -61,7 +61,9 @@ KNOWN_SEEDS = {
     580: Known(ARRIVES_TWICE, "split global/method, view"),
     783: Known(ARRIVES_TWICE, "split closure/global, using"),
     892: Known(
-        KEEPS_ASSIGNED, "RemoteError:  AttributeError: 'int' object has no attribute 'n'"
+        KEEPS_ASSIGNED,
+        "RemoteError:  AttributeError: 'int' object has no attribute 'n'"
+        " and no __dict__ for setting new att",
     ),
     938: Known(READ_ONLY, READ_ONLY_ERROR),
 }

@@ -106,7 +106,7 @@ def test_tasks_create_and_read_widgets_but_cannot_change_those_of_the_notebook(k
     pytest.importorskip("ipywidgets")
     kernel.run("import ipywidgets\nslider = ipywidgets.IntSlider(3)")
     shown = kernel.run("forked(lambda k: display(ipywidgets.IntText(slider.value)), [0]);")
-    if version("ipykernel").startswith("6.17."):  # that of Colab
+    if version("ipykernel").startswith("6.17."):
         assert shown.text == "IntText(value=3)\n"
     else:
         [display] = shown.displays

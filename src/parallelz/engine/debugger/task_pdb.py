@@ -89,13 +89,7 @@ class TaskDebugger(Pdb):
         if name:
             # The user's IPython may be newer than this one, or older.
             with contextlib.suppress(Exception):
-                if hasattr(self, "set_theme_name"):
-                    self.set_theme_name(name.lower())  # type: ignore[no-untyped-call]
-                else:
-                    # IPython 8 accepts "nocolor" here, but later only finds "NoColor".
-                    schemes = self.color_scheme_table  # type: ignore[attr-defined]
-                    names = {each.lower(): each for each in schemes}
-                    self.set_colors(names[name.lower()])  # type: ignore[no-untyped-call]
+                self.set_theme_name(name.lower())  # type: ignore[no-untyped-call]
 
     def set_continue(self) -> None:
         """Let the stopped task run on, as the debugger's ``continue`` command does."""

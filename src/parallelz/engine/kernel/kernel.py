@@ -388,9 +388,10 @@ def _inspect(code: str, cursor_pos: int, detail: int, omitted: Collection[str]) 
     A `detail` of 1 adds the source, and `omitted` names sections to leave out.
     """
     name = token_at_cursor(code, cursor_pos)
-    options = {"omit_sections": omitted} if omitted else {}  # IPython 7 lacks the keyword
     try:
-        data = current_shell().object_inspect_mime(name, detail_level=detail, **options)
+        data = current_shell().object_inspect_mime(
+            name, detail_level=detail, omit_sections=omitted
+        )
     except KeyError:
         data = {}
     return {"status": "ok", "found": bool(data), "data": data, "metadata": {}}

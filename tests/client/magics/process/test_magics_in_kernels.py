@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-import IPython
 import pytest
 from helpers_systems import WINDOWS
 
@@ -19,10 +18,6 @@ jupyter = pytest.importorskip(
     "jupyter_client.manager", reason="the extra `test` was installed before it had ipykernel"
 )
 pytestmark = pytest.mark.process
-
-needs_ipython_8 = pytest.mark.skipif(
-    IPython.version_info < (8,), reason="IPython 7 has no matchers, and no names for cells"
-)
 
 TIMEOUT_S = 60
 
@@ -229,7 +224,6 @@ def test_an_error_is_that_of_the_cell(notebook: Notebook) -> None:
     assert shown[0].startswith("[error:")  # of both engines, unless one of them is late
 
 
-@needs_ipython_8
 def test_names_of_the_engines_are_completed(notebook: Notebook, rc: Client) -> None:
     rc[:]["long_name_there"] = 1
     code = "%px long_na"
@@ -366,7 +360,7 @@ def test_a_failed_map_shows_items_and_the_users_line_once(notebook: Notebook) ->
     assert shown != coloured
     assert "parse failed for items 1, 3 on engine" in shown
     assert shown.count("return json.loads(text)") == shown.count("Expecting value") == 1
-    assert shown.count('File "Cell In[') == (2 if IPython.version_info >= (8,) else 0)
+    assert shown.count('File "Cell In[') == 2
     assert "decoder.py" not in shown
 
 
@@ -389,7 +383,6 @@ def test_a_map_in_one_call_shows_its_bar_its_output_and_its_error(notebook: Note
     notebook.run(f"from {kept} import keeper; keeper.stop()")  # the kernel outlasts this test
 
 
-@needs_ipython_8
 def test_tab_completes_the_names_of_engines_after_an_index(
     notebook: Notebook, rc: Client
 ) -> None:
@@ -405,7 +398,6 @@ def test_tab_completes_the_names_of_engines_after_an_index(
     assert "long_name" not in matches('rc[7]["long_') + matches('rc[exit()]["long_')
 
 
-@needs_ipython_8
 def test_stacks_name_cells_as_tracebacks_do(notebook: Notebook) -> None:
     cell = """import time
 def wait():
