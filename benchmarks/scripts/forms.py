@@ -139,7 +139,9 @@ def with_joblib(work, items, cache=None, **_):
     if cache is None:
         return Parallel(2, return_as="generator")(map(delayed(work), items))
     cached = Memory(cache, verbose=0).cache(work)
-    return Parallel(2, backend="multiprocessing")(map(delayed(cached), items))
+    import multiprocessing
+
+    return Parallel(2, backend=multiprocessing.get_context("fork"))(map(delayed(cached), items))
 
 
 def with_parallelz(work, items, *, is_lazy=True, **options):
