@@ -8,7 +8,9 @@ import pickle
 
 import pytest
 
+import parallelz
 from parallelz import Cache
+from parallelz.cache import storage
 from parallelz.cache.storage import CacheAsOf, CacheEntry, Shelf
 from parallelz.cache.versions import Version, is_edit, word_for
 from parallelz.cli.ipclusterz import main
@@ -154,3 +156,21 @@ def test_accepting_takes_no_room_in_a_full_cache(tmp_path):
     accept(cache, version(1), version(2)).add([(KEYS[2], (bytes(4000), ()))], "f", {})
     assert [each.result_count for each in cache.list()] == [3, 2, 1]
     assert sum(each.nbytes for each in cache.list()) < cache.bytes_max
+
+
+def test_deleting_one_version_reads_no_other(cache, monkeypatch):
+    for number in range(1, 6):
+        fill(cache, version(number), KEYS)
+    first, second, *others = cache.list()
+    read, statuses_in = [], storage._statuses_in
+    monkeypatch.setattr(storage, "_statuses_in", lambda k: read.append(k) or statuses_in(k))
+    assert cache.clear(first) == first.nbytes
+    assert len(read) == 1
+    assert cache.clear(second.version) == second.nbytes
+    assert [each.version for each in cache.list()] == [each.version for each in others]
+
+
+def test_looking_into_a_missing_folder_says_so_and_creates_none(tmp_path, capsys):
+    assert parallelz.map(abs, [1], cache=tmp_path / "reslts", compute=False) == {}
+    assert "reslts does not exist" in capsys.readouterr().err
+    assert not (tmp_path / "reslts").exists()

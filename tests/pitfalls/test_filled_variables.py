@@ -18,4 +18,6 @@ def test_a_function_that_prints_needs_a_reader(monkeypatch, body, rest, is_refus
     variables = {"__name__": "__main__"}
     exec(cell, variables)
     monkeypatch.setattr(sys.modules["__main__"], rows, variables[rows], raising=False)
-    assert [name for name, _ in check_lost(variables["f"], {rows})] == [rows] * is_refused
+    assert [
+        name for name, _ in check_lost(variables["f"], {rows}, runs_exit_handlers=False)
+    ] == [rows] * is_refused

@@ -10,11 +10,13 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any, SupportsIndex
 
+from parallelz.client.engines import send_signal
 from parallelz.client.executors.executor import ViewExecutor
 from parallelz.client.view_pool.jobs import Jobs
 from parallelz.client.views.balanced import LoadBalancedView
 from parallelz.client.wire.outgoing.definitions import Function
 from parallelz.client.wire.pending.submission import Submission
+from parallelz.errors import ParallelzError
 from parallelz.options.values import integer_of
 from parallelz.pool.cluster_pool import Pool
 from parallelz.serialize.functions.whole_script import with_script
@@ -115,13 +117,22 @@ class ProcessPoolExecutor(ViewExecutor[LoadBalancedView]):
         """Stop the workers now, and shut the executor down; unfinished futures fail.
 
         Use it to abandon calls that hang or are no longer needed, because `shutdown` lets
-        running calls finish. `kill_workers` does the same.
+        running calls finish.
         """
         self.is_shut_down = True
         self._pool.terminate()
         atexit.unregister(self._at_exit)
 
-    kill_workers = terminate_workers
+    def kill_workers(self) -> None:
+        """Kill the workers now, and shut the executor down; queued futures are cancelled.
+
+        Unlike `terminate_workers`, this runs no handler of SIGTERM, and grants no time.
+        """
+        if not self.connection.is_closed:
+            with contextlib.suppress(ParallelzError):  # the workers may be ending already
+                self._abort_queued()
+                send_signal(self.connection, "SIGKILL", "all", waits=True)
+        self.terminate_workers()
 
 
 def _check_count(name: str, value: object) -> None:

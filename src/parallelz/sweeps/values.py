@@ -13,6 +13,8 @@ from pathlib import PurePath
 from types import ModuleType
 from typing import Any
 
+from parallelz.structures.dicts import DICTS
+
 SIMPLE_TYPES = frozenset([type(None), bool, int, float, str])
 
 
@@ -21,8 +23,8 @@ def without_numpy(value: Any) -> object:  # noqa: ANN401 - any object
     kind = type(value)
     if kind in (tuple, list):
         return kind(map(without_numpy, value))
-    if kind is dict:
-        return {without_numpy(name): without_numpy(each) for name, each in value.items()}
+    if kind in DICTS:
+        return kind({without_numpy(name): without_numpy(k) for name, k in value.items()})
     numpy = sys.modules.get("numpy")
     is_scalar = numpy is not None and isinstance(value, numpy.generic)
     return value.item() if is_scalar and value.dtype.kind in "biufU" else value
@@ -37,7 +39,7 @@ def shown_as(value: Any) -> object:  # noqa: ANN401 - any object
         return value
     if kind in (tuple, list):
         return tuple(map(shown_as, value))
-    if kind is dict and all(type(name) is str for name in value):
+    if kind in DICTS and all(type(name) is str for name in value):
         return {name: shown_as(each) for name, each in value.items()}
     if isinstance(value, enum.Enum) and value.name:
         return value.name
@@ -52,8 +54,8 @@ def shown_as(value: Any) -> object:  # noqa: ANN401 - any object
 
 
 def has_absolute_path(value: Any) -> bool:  # noqa: ANN401 - any object
-    if type(value) in (tuple, list, dict):
-        return any(map(has_absolute_path, value.values() if type(value) is dict else value))
+    if type(value) in (tuple, list, *DICTS):
+        return any(map(has_absolute_path, value.values() if type(value) in DICTS else value))
     return isinstance(value, PurePath) and value.is_absolute()
 
 

@@ -219,3 +219,16 @@ def test_a_misspelt_profile_gets_a_warning(monkeypatch, tmp_path):
 def test_using_takes_a_negative_n():
     with parallelz.using(n=-parallelz.cores()):
         assert len({*quiet_map(lambda _: os.getpid(), range(9))}) == 1
+
+
+@pytest.mark.process
+@pytest.mark.forks
+def test_an_open_dataset_of_h5py_gets_advice_that_works(tmp_path):
+    h5py = pytest.importorskip("h5py")
+    with h5py.File(tmp_path / "a.h5", "w") as file:
+        file["x"] = [1, 2]
+    with h5py.File(tmp_path / "a.h5") as file:
+        with pytest.raises(parallelz.SerializationError) as caught:
+            quiet_map(lambda each: each[:].sum(), [file["x"]])
+        assert "pass copy=False" in " ".join(caught.value.__notes__)
+        assert quiet_map(lambda each: each[:].sum(), [file["x"]], copy=False) == [3]

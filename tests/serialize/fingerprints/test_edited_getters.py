@@ -1,5 +1,6 @@
 """The cache refuses a function whose memoized getter the script has edited, and no other."""
 
+import contextlib
 import subprocess
 import sys
 
@@ -92,3 +93,16 @@ for context in None, "threads":
     (tmp_path / "script.py").write_text(START + maps)
     output = subprocess.check_output([sys.executable, "script.py"], cwd=tmp_path, text=True)
     assert output.count("refused 5") == 2
+
+
+@pytest.mark.parametrize(
+    ("use", "is_refused"),
+    [("config()['scale']", False), ("config()['scale'] * len(str(config()))", True)],
+)
+def test_an_edit_of_a_key_that_tasks_cannot_read_is_no_obstacle(keys_after, use, is_refused):
+    edit = (
+        "@functools.cache\ndef config(): return {'scale': 2, 'verbose': False}\n"
+        f"def task(x): return x * {use}\nconfig()['verbose'] = True"
+    )
+    with pytest.raises(CannotCache) if is_refused else contextlib.nullcontext():
+        keys_after(edit)

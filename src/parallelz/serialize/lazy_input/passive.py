@@ -15,6 +15,7 @@ from collections.abc import Iterable
 from types import CodeType, GeneratorType
 from typing import Any
 
+from parallelz.serialize.bytecode import CONSTANT_LOADS
 from parallelz.serialize.reducers.arrays import array_type
 from parallelz.serialize.reducers.table import imported_class
 
@@ -51,7 +52,7 @@ _OF_LIBRARIES = (
 )
 _BY_INDEX = "iterator"  # Python's own, for arrays and other objects with `__getitem__`
 _ARRANGING = (
-    *("LOAD_FAST", "LOAD_CONST", "LOAD_SMALL_INT", "LOAD_GLOBAL", "LOAD_DEREF", "STORE_FAST"),
+    *("LOAD_FAST", *CONSTANT_LOADS, "LOAD_GLOBAL", "LOAD_DEREF", "STORE_FAST"),
     *("BUILD_TUPLE", "BUILD_LIST", "BUILD_MAP", "COPY_FREE_VARS"),
     *("GET_ITER", "FOR_ITER", "END_FOR", "JUMP_BACKWARD", "POP_TOP", "POP_ITER"),
     *(

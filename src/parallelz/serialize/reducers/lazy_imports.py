@@ -9,10 +9,9 @@ import types
 from collections.abc import Iterable, Set
 from typing import Any
 
+from parallelz.system.imports.placeholders import LAZY_IMPORTS
+from parallelz.system.imports.snapshots import own_names
 from parallelz.system.signals.signal_errors import pass_on_signal_error
-
-LAZY_IMPORTS = (types.LazyImportType,) if hasattr(types, "LazyImportType") else ()
-"""The type of the placeholders, if this Python has it."""
 
 
 def resolve_imports(namespace: dict[str, Any], names: Iterable[str], words: Set[str]) -> None:
@@ -36,6 +35,22 @@ def resolve_imports(namespace: dict[str, Any], names: Iterable[str], words: Set[
                 _import_submodules(f"{value.__name__}.", words)
         except Exception as error:  # noqa: BLE001 - importing may raise anything
             pass_on_signal_error(error)
+
+
+def resolve_attributes(value: Any, attributes: Iterable[str], words: Set[str]) -> None:  # noqa: ANN401
+    """Perform the lazy imports along a name such as ``lab.io.load``, in the user's modules.
+
+    A bare word is not enough there: ``options.gui`` must not run the lazy ``lab.gui``.
+    """
+    for name in attributes:
+        if not is_own_module(value):
+            return
+        resolve_imports(vars(value), [name], words)
+        value = vars(value).get(name)
+
+
+def is_own_module(value: object) -> bool:
+    return type(value) is types.ModuleType and value.__name__ in own_names
 
 
 def _import_submodules(prefix: str, words: Set[str]) -> None:

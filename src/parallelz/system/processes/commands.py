@@ -8,6 +8,10 @@ import sys
 from collections.abc import Sequence
 
 _PACKAGES = ("site-packages", "dist-packages")
+_OPTIONS = """
+    context_aware_warnings cpu_count gil int_max_str_digits thread_inherit_context utf8
+"""
+"""The options ``-X`` that can change results. Others only report, or would upset our code."""
 
 
 def module_arguments(module: str) -> list[str]:
@@ -20,13 +24,22 @@ def module_arguments(module: str) -> list[str]:
 
 
 def module_command(module: str, python: str = "") -> list[str]:
-    """Return the command that runs one of our modules, by default with this Python."""
-    return [python or sys.executable, *module_arguments(module)]
+    """Return the command that runs one of our modules, by default as this Python runs."""
+    program = [python] if python else [sys.executable, *_own_flags()]
+    return [*program, *module_arguments(module)]
+
+
+def _own_flags() -> list[str]:
+    flags = ["-O"] * sys.flags.optimize
+    for name, value in sys._xoptions.items():
+        if name in _OPTIONS.split():
+            flags.append(f"-X{name}" if value is True else f"-X{name}={value}")
+    return flags
 
 
 def arguments_of(command: Sequence[str]) -> Sequence[str]:
-    """Return the arguments that follow ``python -P -m MODULE`` in a command line."""
-    return command[1 + len(module_arguments("")) :]
+    """Return the arguments that follow ``-m MODULE`` in a command line."""
+    return command[command.index("-m") + 2 :]
 
 
 def orphan_command(module: str) -> list[str]:
