@@ -17,16 +17,26 @@ _OF_TEXTS = re.compile("string|categorical|enum", re.IGNORECASE)  # also inside 
 
 def texts_in(value: Any) -> Iterator[str]:  # noqa: ANN401 - any object of these libraries
     """Yield the strings in a value. pyarrow pickles its tables as their arrays."""
-    cells: list[object] = []
-    if instances([value], "pyarrow.Array"):
-        cells = value.to_pylist() if _OF_TEXTS.search(str(value.type)) else []
-    elif instances([value], "polars.Series"):
-        cells = value.to_list() if _OF_TEXTS.search(str(value.dtype)) else []
+    # Only texts are converted: a date beside them may be out of Python's range.
+    parts: list[object] = []
+    if instances([value], "pyarrow.Array") and _OF_TEXTS.search(str(value.type)):
+        if instances([value], "pyarrow.StructArray"):
+            parts = value.flatten()
+        elif instances([value], "pyarrow.MapArray"):
+            parts = [value.keys, value.items]
+        elif value.type.num_fields and hasattr(value, "flatten"):  # any kind of list
+            parts = [value.flatten()]
+        else:
+            parts = value.to_pylist()
+    elif instances([value], "polars.Series") and _OF_TEXTS.search(str(value.dtype)):
+        if hasattr(value.dtype, "fields"):
+            parts = [value.struct.unnest()]
+        else:
+            parts = [value.explode()] if value.dtype.is_nested() else value.to_list()
     elif instances([value], "polars.DataFrame"):
-        for column in value.get_columns():
-            yield from texts_in(column)
-    for cell in cells:  # it grows
-        if type(cell) is str:
-            yield cell
-        elif isinstance(cell, list | tuple | dict):
-            cells += cell.values() if isinstance(cell, dict) else cell
+        parts = value.get_columns()
+    for part in parts:
+        if type(part) is str:
+            yield part
+        elif part is not None:
+            yield from texts_in(part)
