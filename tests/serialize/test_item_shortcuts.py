@@ -364,3 +364,42 @@ def test_arrays_beside_numbers_of_numpy_need_no_search_when_they_arrive() -> Non
     ):
         result = pickle.loads(item)
         assert (result["fit"].flags.writeable, repr(result["facts"])) == (False, repr(numbers))
+
+
+def test_small_results_keep_their_form_after_many_of_another() -> None:
+    np = pytest.importorskip("numpy")
+    table = np.arange(6.0).reshape(2, 3) + 0.5
+    others = [
+        table.T.copy("F"),
+        table.copy("F"),
+        table[::-1],
+        table.ravel().copy(),
+        table.view("i8").copy(),
+        table.astype(">f8"),
+        table.astype(np.dtype("f8", metadata={"unit": "m"})),
+        table.copy().view(np.recarray),
+        np.empty((0, 3)),
+    ]
+    values = [each for other in others for each in (table + 1, table + 2, table + 3, other)]
+    alone = [payload.load(*items_of([each], ItemPickler(has_head=True))) for each in values]
+    together = map(payload.load, items_of(values, ItemPickler(has_head=True)))
+    assert [*map(seen, together)] == [*map(seen, alone)]
+
+
+def test_data_that_also_occurs_elsewhere_in_a_pickle_stays_in_its_place() -> None:
+    np = pytest.importorskip("numpy")
+    numbers = [each for first in range(256) for each in (first, first, 7)]
+    pickler, loaded = ItemPickler(has_head=True), []
+    for number in numbers:
+        pickler._array_type = None if number != 7 else pickler._array_type  # learn from each
+        loaded += payload.load(*items_of([np.array([number], "u1")], pickler)).tolist()
+    assert loaded == numbers
+
+
+def test_small_results_of_one_form_skip_pickle(monkeypatch) -> None:
+    np = pytest.importorskip("numpy")
+    pickler, arrays = ItemPickler(has_head=True), [np.array([k, 0.1]) for k in range(1, 6)]
+    items_of(arrays[:3], pickler)
+    monkeypatch.setattr(pickler, "_pickler", None)
+    loaded = map(payload.load, items_of(arrays[3:], pickler))
+    assert [each.tolist() for each in loaded] == [[4, 0.1], [5, 0.1]]
