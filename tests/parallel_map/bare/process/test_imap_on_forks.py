@@ -5,6 +5,7 @@ import contextlib
 import dataclasses
 import os
 import signal
+import sys
 import time
 import tracemalloc
 from functools import partial
@@ -235,3 +236,38 @@ def test_the_bar_has_the_total_of_a_list(monkeypatch):
     monkeypatch.setattr(Bar, "__init__", note_total)
     list(imap(time.sleep, [0.1] * 7, progress=True))
     assert totals == [7]
+
+
+@bare
+@pytest.mark.parametrize("skipped_count", range(12))
+def test_ctrl_c_at_the_start_of_an_imap_leaves_no_worker(skipped_count):
+    """It comes at one of the lines of `imap.py`, counted from the last that the call runs."""
+
+    def start(lines_max):
+        def trace(frame, event, _):
+            if frame.f_globals["__name__"] != parallelz.imap.__module__:
+                return None
+            if event == "line" and os.getpid() == pid:
+                lines.append(frame.f_lineno)
+                if len(lines) == lines_max:
+                    raise KeyboardInterrupt
+            return trace
+
+        lines.clear()
+        tracer = sys.gettrace()
+        sys.settrace(trace)
+        try:
+            return imap(time.sleep, [TIMEOUT_S])
+        finally:
+            sys.settrace(tracer)
+
+    lines, pid, before = [], os.getpid(), psutil.Process().children()
+    start(None).close()
+    with pytest.raises(KeyboardInterrupt) as caught:
+        start(len(lines) - skipped_count)
+    assert psutil.Process().children() == before, caught  # while its traceback lives
+
+
+def test_results_whose_creation_was_interrupted_can_be_dropped():
+    results = type(imap(abs, []))
+    assert results.__new__(results).__del__() is None

@@ -1,0 +1,59 @@
+"""Tells whether another thread is computing on the pool of OpenBLAS; only for Linux.
+
+Each fork ends that pool. In the middle of a product, either the fork or that thread then hangs.
+OpenBLAS does not say whether it has work. But its threads spin briefly after each job, and then
+sleep until the next one. So this watches them, if another thread of Python is busy at all.
+"""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+
+from parallelz.system.machine.libraries import has_pools
+from parallelz.system.processes import descendants
+from parallelz.system.processes.native_threads import (
+    activity_of,
+    is_parked,
+    native_threads,
+    other_python_threads,
+)
+
+WATCH_S = 0.3  # the pool spins for about 0.1 s
+BUSY_SHARE = 0.02  # of a core; heartbeats and the threads of a kernel take far less
+_POLL_PERIOD_S = 0.002
+_SPIN_COUNT = 5  # of polls in a row; the timer of another library wakes its thread for fewer
+
+_acquitted: dict[Path, tuple[float, float]] = {}
+"""The threads when the pool was last seen without work, with their CPU time and that moment."""
+
+
+def is_pool_in_use() -> bool:
+    """Return whether a fork might hang, because another thread is using OpenBLAS's threads.
+
+    This takes up to `WATCH_S` if a thread is busy, and the pool has run since the last fork.
+    """
+    others = other_python_threads()
+    busy = [*filter(_is_busy, others)]
+    if not (busy and has_pools() and (pool := native_threads())) or all(map(is_parked, others)):
+        return False
+    # A loop of maps must not wait for the same threads again and again.
+    are_known, has_slept, awake_count = _acquitted.keys() >= {*busy}, False, 0
+    give_up_s = time.monotonic() + WATCH_S
+    while time.monotonic() < give_up_s and not (has_slept and are_known):
+        is_awake = any(activity_of(each).is_running for each in pool)
+        awake_count = awake_count + 1 if is_awake else 0
+        has_slept = has_slept or not is_awake
+        if has_slept and awake_count >= _SPIN_COUNT:
+            return True
+        time.sleep(_POLL_PERIOD_S)
+    if has_slept:
+        _acquitted.clear()
+        _acquitted.update((k, (activity_of(k).cpu_s, descendants.clock())) for k in others)
+    return not has_slept
+
+
+def _is_busy(thread: Path) -> bool:
+    now = activity_of(thread)
+    cpu_s, since_s = _acquitted.get(thread, (0.0, now.started_s))
+    return now.is_running or now.cpu_s - cpu_s > BUSY_SHARE * (descendants.clock() - since_s)
