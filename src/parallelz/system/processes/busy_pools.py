@@ -11,8 +11,8 @@ import time
 from pathlib import Path
 
 from parallelz.system.machine.libraries import has_pools
-from parallelz.system.processes import descendants
 from parallelz.system.processes.native_threads import (
+    Activity,
     activity_of,
     is_parked,
     native_threads,
@@ -24,8 +24,7 @@ BUSY_SHARE = 0.02  # of a core; heartbeats and the threads of a kernel take far 
 _POLL_PERIOD_S = 0.002
 _SPIN_COUNT = 5  # of polls in a row; the timer of another library wakes its thread for fewer
 
-_acquitted: dict[Path, tuple[float, float]] = {}
-"""The threads when the pool was last seen without work, with their CPU time and that moment."""
+_acquitted: dict[Path, Activity] = {}  # as they were when the pool was last seen without work
 
 
 def is_pool_in_use() -> bool:
@@ -49,11 +48,10 @@ def is_pool_in_use() -> bool:
         time.sleep(_POLL_PERIOD_S)
     if has_slept:
         _acquitted.clear()
-        _acquitted.update((k, (activity_of(k).cpu_s, descendants.clock())) for k in others)
+        _acquitted.update((each, activity_of(each)) for each in others)
     return not has_slept
 
 
 def _is_busy(thread: Path) -> bool:
-    now = activity_of(thread)
-    cpu_s, since_s = _acquitted.get(thread, (0.0, now.started_s))
-    return now.is_running or now.cpu_s - cpu_s > BUSY_SHARE * (descendants.clock() - since_s)
+    now, then = activity_of(thread), _acquitted.get(thread, Activity())
+    return now.is_running or now.cpu_s - then.cpu_s > BUSY_SHARE * (now.age_s - then.age_s)
