@@ -24,7 +24,7 @@ BUSY_SHARE = 0.02  # of a core; heartbeats and the threads of a kernel take far 
 _POLL_PERIOD_S = 0.002
 _SPIN_COUNT = 5  # of polls in a row; the timer of another library wakes its thread for fewer
 
-_acquitted: dict[Path, Activity] = {}  # as they were when the pool was last seen without work
+_acquitted: dict[Path, Activity] = {}  # threads that were busy while the pool had no work
 
 
 def is_pool_in_use() -> bool:
@@ -47,8 +47,9 @@ def is_pool_in_use() -> bool:
             return True
         time.sleep(_POLL_PERIOD_S)
     if has_slept:
+        living = [each for each in others if each in busy or each in _acquitted]
         _acquitted.clear()
-        _acquitted.update((each, activity_of(each)) for each in others)
+        _acquitted.update((each, activity_of(each)) for each in living)
     return not has_slept
 
 
