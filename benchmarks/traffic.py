@@ -20,6 +20,7 @@ from typing import NamedTuple
 from parallelz.controller.controller import FLUSH_PERIOD_S
 from parallelz.engine.tasks import flush_interval
 from parallelz.ids import Digest, EngineId, SessionId, TaskId, task_id_of
+from parallelz.protocol.items import SLICE_COUNT_MAX
 from parallelz.protocol.messages import (
     BatchFinished,
     EngineInfo,
@@ -27,7 +28,6 @@ from parallelz.protocol.messages import (
     SubmitMap,
     TasksDropped,
 )
-from parallelz.protocol.slices import SLICE_COUNT_MAX
 from parallelz.scheduler.credit import MESSAGE_S, RECALL_S
 from parallelz.scheduler.events import (
     Action,

@@ -28,7 +28,7 @@ from hypothesis import HealthCheck, Phase
 from hypothesis import settings as hypothesis_settings
 
 from parallelz import settings
-from parallelz.engine.preloading import choice
+from parallelz.engine.preloading import libraries
 from parallelz.parallel_map import fallback_notice
 from parallelz.parallel_map.bare.choice import SWITCH_VARIABLE
 from parallelz.serialize.modules import program_settings
@@ -124,7 +124,7 @@ def no_libraries_of_other_tests() -> Iterator[None]:
     of their threads. Which tests come earlier in a process differs from run to run.
     """
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(choice, "LIBRARIES", ())
+        patch.setattr(libraries, "LIBRARIES", ())
         patch.setattr(fallback_notice, "write_news", lambda _: None)
         yield
 

@@ -147,3 +147,8 @@ def series_end(numbers: Sequence[int], place: int, count_max: int) -> int:
     while end < end_max and numbers[end] == number + end - place:
         end += 1
     return end
+
+
+def ranges_text(engine_ids: Iterable[int]) -> str:
+    """Return engine ids as a short text with ranges, such as ``0-3,6``."""
+    return ",".join(str(a) if a == b else f"{a}-{b}" for a, b in ranges(engine_ids))

@@ -16,6 +16,7 @@ from parallelz import Client, LoadBalancedView, QueueFull, TaskAborted
 from parallelz.client.state import Reasons
 from parallelz.ids import EngineId, TaskId, spans_of, task_id_of
 from parallelz.protocol.answers import StoryLine
+from parallelz.protocol.error_info import ErrorInfo
 from parallelz.protocol.messages import (
     AskHistory,
     AskState,
@@ -23,7 +24,6 @@ from parallelz.protocol.messages import (
     DrainEngines,
     EngineInfo,
     EngineJoined,
-    ErrorInfo,
     Message,
     PeerInfo,
     Reply,

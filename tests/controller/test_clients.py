@@ -20,7 +20,7 @@ from parallelz.client.results.async_result import PICKLE_WAIT_S
 from parallelz.controller.controller import ARRIVALS_MAX, Controller
 from parallelz.controller.history.recording import Recording
 from parallelz.protocol.buffers import INLINE_BYTES_MAX
-from parallelz.protocol.known_definitions import DEFINITIONS_MAX
+from parallelz.protocol.items import DEFINITIONS_MAX
 from parallelz.transport.security import ClusterSecrets, new_secrets
 from parallelz.transport.sockets import term_context
 

@@ -8,15 +8,8 @@ import traceback
 
 import pytest
 
-from parallelz.engine.stacks import (
-    COMPILED,
-    TRANSFER,
-    StackTable,
-    calls_in_task,
-    parse_dump,
-    sample,
-    snapshot,
-)
+from parallelz.engine.stacks import RUNNER, StackTable, parse_dump, sample, snapshot
+from parallelz.engine.task_stack import COMPILED, TRANSFER, calls_in_task
 from parallelz.engine.tasks import runner
 from parallelz.serialize import payload
 
@@ -84,13 +77,15 @@ def test_threads_of_the_user_are_seen_and_waiting_ones_are_not_profiled() -> Non
 
 def test_calls_of_a_task_begin_behind_those_of_parallelz() -> None:
     ours = ("/bin/ipenginez", 1, "<module>"), (runner.__file__, 5, "_call")
-    assert calls_in_task([*ours, ("/fit.py", 3, "fit")]) == [("/fit.py", 3, "fit")]
-    assert calls_in_task(ours) == [COMPILED]
-    assert calls_in_task([*ours, (payload.__file__, 7, "load")]) == [TRANSFER]
-    assert calls_in_task([*ours, (runner.__file__, 7, "Runner.succeed")]) == [TRANSFER]
+    assert calls_in_task([*ours, ("/fit.py", 3, "fit")], RUNNER) == [("/fit.py", 3, "fit")]
+    assert calls_in_task(ours, RUNNER) == [COMPILED]
+    assert calls_in_task([*ours, (payload.__file__, 7, "load")], RUNNER) == [TRANSFER]
+    assert calls_in_task([*ours, (runner.__file__, 7, "Runner.succeed")], RUNNER) == [TRANSFER]
     inner = ("<frozen importlib._bootstrap>", 1, "_load"), (runner.__file__, 9, "run")
-    assert calls_in_task([*ours, ("/fit.py", 3, "fit"), *inner]) == [("/fit.py", 3, "fit")]
-    assert calls_in_task([("/waits.py", 1, "for_messages")]) == []
+    assert calls_in_task([*ours, ("/fit.py", 3, "fit"), *inner], RUNNER) == [
+        ("/fit.py", 3, "fit")
+    ]
+    assert calls_in_task([("/waits.py", 1, "for_messages")], RUNNER) == []
 
 
 def test_dump_of_an_engine_that_holds_the_gil_is_read() -> None:

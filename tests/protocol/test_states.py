@@ -4,8 +4,9 @@ from typing import get_args
 
 import pytest
 
+from parallelz.protocol.causes import cause_of, group_failures
 from parallelz.protocol.messages import Status
-from parallelz.protocol.states import STATES, by_state, cause_of, group_failures, is_failure
+from parallelz.protocol.states import STATES, by_state, is_failure
 
 
 def test_every_status_has_a_state() -> None:

@@ -18,13 +18,8 @@ from helpers_scheduler import (
 
 from parallelz.ids import Digest, SessionId, TaskId
 from parallelz.protocol.answers import Overview, Queue
-from parallelz.protocol.messages import (
-    CancelTasks,
-    ErrorInfo,
-    SubmitTask,
-    TaskFinished,
-    TaskOptions,
-)
+from parallelz.protocol.error_info import ErrorInfo
+from parallelz.protocol.messages import CancelTasks, SubmitTask, TaskFinished, TaskOptions
 from parallelz.scheduler.events import Event
 from parallelz.scheduler.overview import BATCHES_NAMED_MAX, overview
 from parallelz.scheduler.scheduler import Scheduler

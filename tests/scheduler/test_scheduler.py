@@ -22,13 +22,13 @@ from helpers_scheduler import (
 from simulation.invariants import validate
 
 from parallelz.ids import EngineId, SessionId, task_id_of
+from parallelz.protocol.error_info import ErrorInfo
 from parallelz.protocol.messages import (
     AbortTasks,
     BatchFinished,
     CancelTasks,
     DrainEngines,
     EngineLeft,
-    ErrorInfo,
     RunMeanwhile,
     SubmitTask,
     TaskOptions,

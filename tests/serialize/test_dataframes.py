@@ -4,7 +4,7 @@ import pickle
 
 import pytest
 
-from parallelz.protocol.slices import payload_of
+from parallelz.protocol.items import payload_of
 from parallelz.serialize import payload
 from parallelz.serialize.item_pickler import ItemPickler
 from parallelz.serialize.preview import describe_value

@@ -10,7 +10,7 @@ import pytest
 
 from parallelz.errors import CompositeError, EngineError, RemoteError, TaskAborted
 from parallelz.ids import EngineId
-from parallelz.protocol.messages import ErrorInfo
+from parallelz.protocol.error_info import ErrorInfo
 from parallelz.protocol.safe_strings import TEXT_LENGTH_MAX
 from parallelz.serialize import payload
 from parallelz.serialize.exceptions import (

@@ -15,11 +15,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from parallelz.protocol.buffers import INLINE_BYTES_MAX
-from parallelz.protocol.slices import ITEM_BYTES_MAX, Pickles, payload_of
+from parallelz.protocol.items import ITEM_BYTES_MAX, payload_of
+from parallelz.protocol.slices import Pickles
 from parallelz.serialize import payload
-from parallelz.serialize.item_loader import are_plain, load_calls, load_items
+from parallelz.serialize.item_loader import load_calls
 from parallelz.serialize.item_pickler import ItemPickler
 from parallelz.serialize.references import Reference
+from parallelz.serialize.small_pickles import are_plain, load_items
 
 np = pytest.importorskip("numpy")
 

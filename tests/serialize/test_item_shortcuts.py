@@ -14,13 +14,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from parallelz.protocol.buffers import INLINE_BYTES_MAX
-from parallelz.protocol.slices import Pickles, payload_of
+from parallelz.protocol.items import payload_of
+from parallelz.protocol.slices import Pickles
 from parallelz.serialize import item_pickler, payload
 from parallelz.serialize.by_value.snapshot import Snapshot
-from parallelz.serialize.item_loader import load_calls, load_items
+from parallelz.serialize.item_loader import load_calls
 from parallelz.serialize.item_pickler import ItemPickler
 from parallelz.serialize.item_pickler import dump_flat as dump
 from parallelz.serialize.reducers import dataframes
+from parallelz.serialize.small_pickles import load_items
 
 
 def items_of(values, pickler):

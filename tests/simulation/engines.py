@@ -17,6 +17,7 @@ from parallelz.errors import UnknownFunction
 from parallelz.ids import Digest, EngineId, TaskId, task_id_of
 from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.envelope import Item
+from parallelz.protocol.error_info import ErrorInfo
 from parallelz.protocol.known_definitions import KnownDefinitions
 from parallelz.protocol.messages import (
     ActorChanged,
@@ -26,7 +27,6 @@ from parallelz.protocol.messages import (
     DefineFunction,
     DropTasks,
     EngineReturned,
-    ErrorInfo,
     Goodbye,
     InterruptTask,
     Message,

@@ -6,7 +6,8 @@ import msgspec
 import pytest
 
 from parallelz.ids import EngineId, SessionId, TaskId
-from parallelz.protocol.messages import ErrorInfo, SubmitTask, TaskEnded
+from parallelz.protocol.error_info import ErrorInfo
+from parallelz.protocol.messages import SubmitTask, TaskEnded
 from parallelz.protocol.outputs import Outputs
 from parallelz.store import record
 from parallelz.store.memory import MemoryStore

@@ -11,7 +11,8 @@ import pytest
 from helpers_store import F, end, engine_record, submission, tid, whole
 
 from parallelz.ids import SessionId, TaskId
-from parallelz.protocol.messages import AskHistory, ErrorInfo, Question, Reply, TaskOptions
+from parallelz.protocol.error_info import ErrorInfo
+from parallelz.protocol.messages import AskHistory, Question, Reply, TaskOptions
 from parallelz.store.interface import Run, Store
 from parallelz.store.query import KEYS, Kind, QueryError
 from parallelz.store.record import FunctionRecord

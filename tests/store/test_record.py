@@ -6,8 +6,9 @@ from helpers_store import E0, ME, F, direct_submission, end, map_submission, sub
 from simulation.history import each_end_of
 
 from parallelz.ids import EngineId
+from parallelz.protocol.items import SLICE_COUNT_MAX
 from parallelz.protocol.messages import BatchEnded, SubmitMap, SubmitTask, TaskOptions
-from parallelz.protocol.slices import SLICE_COUNT_MAX, Numbers, Pickles, RangeCalls, for_message
+from parallelz.protocol.slices import Numbers, Pickles, RangeCalls, for_message
 from parallelz.store import record
 from parallelz.store.record import (
     PAYLOAD_BYTES_MAX,

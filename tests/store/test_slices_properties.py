@@ -19,7 +19,8 @@ from simulation.dict_store import DictStore
 from parallelz.client.performance import past_run
 from parallelz.ids import NOWHERE, EngineId, TaskId, number_of
 from parallelz.options.history import NO_LIMITS, HistoryOptions
-from parallelz.protocol.messages import BatchEnded, ErrorInfo, SubmitMap, TaskOptions
+from parallelz.protocol.error_info import ErrorInfo
+from parallelz.protocol.messages import BatchEnded, SubmitMap, TaskOptions
 from parallelz.protocol.slices import Pickles, RangeCalls, for_message
 from parallelz.store import interface, record
 from parallelz.store.interface import Run

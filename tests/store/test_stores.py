@@ -17,14 +17,8 @@ from helpers_store import (
 )
 
 from parallelz.ids import Digest, EngineId
-from parallelz.protocol.messages import (
-    Dependency,
-    EngineInfo,
-    ErrorInfo,
-    PeerInfo,
-    TaskEnded,
-    TaskOptions,
-)
+from parallelz.protocol.error_info import ErrorInfo
+from parallelz.protocol.messages import Dependency, EngineInfo, PeerInfo, TaskEnded, TaskOptions
 from parallelz.protocol.outputs import Outputs
 from parallelz.settings import PAYLOAD_BYTES_MAX
 from parallelz.store.interface import Store

@@ -17,6 +17,7 @@ from parallelz.controller.controller import Controller
 from parallelz.controller.history.recording import Recording
 from parallelz.ids import task_id_of
 from parallelz.protocol.buffers import Buffer
+from parallelz.protocol.items import payload_of
 from parallelz.protocol.messages import (
     ClearNamespace,
     DefineFunction,
@@ -30,7 +31,7 @@ from parallelz.protocol.messages import (
     TasksDropped,
 )
 from parallelz.protocol.outputs import Outputs
-from parallelz.protocol.slices import payload_of, with_frames
+from parallelz.protocol.slices import with_frames
 from parallelz.serialize.exceptions import FailedItem, describe
 from parallelz.serialize.functions.definitions import FunctionTable
 from parallelz.serialize.payload import dump, load

@@ -6,7 +6,8 @@ from pathlib import Path
 
 from parallelz import settings
 from parallelz.ids import EngineId, SessionId, TaskId, digest_of
-from parallelz.protocol.messages import EngineInfo, ErrorInfo, PeerInfo, SubmitTask, TaskEnded
+from parallelz.protocol.error_info import ErrorInfo
+from parallelz.protocol.messages import EngineInfo, PeerInfo, SubmitTask, TaskEnded
 from parallelz.store import record
 from parallelz.store.interface import Run
 from parallelz.store.record import Record

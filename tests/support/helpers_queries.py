@@ -13,9 +13,9 @@ from helpers_store import E0, ME, F, engine_record, tid
 from hypothesis import strategies as st
 
 from parallelz.ids import EngineId, SessionId
+from parallelz.protocol.error_info import ErrorInfo
 from parallelz.protocol.messages import (
     Dependency,
-    ErrorInfo,
     SubmitDirect,
     SubmitMap,
     SubmitMessage,

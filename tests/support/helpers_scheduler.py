@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from parallelz.ids import Digest, EngineId, SessionId, TaskId, number_of
+from parallelz.protocol.error_info import ErrorInfo
 from parallelz.protocol.messages import (
     Dependency,
     EngineDied,
     EngineInfo,
-    ErrorInfo,
     PeerInfo,
     SubmitDirect,
     SubmitMap,

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from parallelz.ids import EngineId, SessionId, TaskId, digest_of
+from parallelz.protocol.error_info import ErrorInfo
 from parallelz.protocol.messages import (
     EngineInfo,
-    ErrorInfo,
     PeerInfo,
     SubmitDirect,
     SubmitMap,

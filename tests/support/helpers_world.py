@@ -15,11 +15,11 @@ from simulation.invariants import validate
 
 from parallelz.engine.tasks.workqueue import QueuedTask, WorkQueue
 from parallelz.ids import EngineId, SessionId, TaskId, number_of, session_of
+from parallelz.protocol.error_info import ErrorInfo
 from parallelz.protocol.messages import (
     BatchFinished,
     Dependency,
     EngineInfo,
-    ErrorInfo,
     PeerInfo,
     SubmitMap,
     SubmitTask,

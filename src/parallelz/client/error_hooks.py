@@ -13,7 +13,7 @@ from traceback import walk_stack
 from typing import Any, cast
 
 from parallelz.client.results.explained import is_explained, shortened
-from parallelz.client.wire.closing import exit_handler
+from parallelz.client.wire import open_clients
 from parallelz.errors import ParallelzError, RemoteError, has_our_frames, rendered_traceback
 from parallelz.ipython_shell import running_shell
 from parallelz.serialize.exceptions import READ_ONLY_HINT, add_read_only_hint
@@ -27,7 +27,7 @@ def give_hints(kind: type[BaseException] | None = None) -> None:
     The hooks stay until the last client is closed, or until they have shown an error. `kind` is
     the class of an error that is on its way to them.
     """
-    exit_handler.after_last_client.add(_remove_hooks)
+    open_clients.after_last_client.add(_remove_hooks)
     if getattr(sys.excepthook, "func", None) is not _hint_first:
         sys.excepthook = partial(_hint_first, sys.excepthook)
     if (shell := running_shell()) is None:
@@ -108,7 +108,7 @@ def _hint_first(
     else:
         then(kind, error, trace)
     # A console of the module `code` shows errors itself only with the default hook.
-    if not exit_handler.has_clients and getattr(sys.excepthook, "func", None) is _hint_first:
+    if not open_clients.pumps and getattr(sys.excepthook, "func", None) is _hint_first:
         sys.excepthook = cast("partial[object]", sys.excepthook).args[0]
 
 
@@ -128,5 +128,5 @@ def _end_cell(result: Any) -> None:  # noqa: ANN401 - of IPython
     error = result.error_in_exec
     if error is not None and _add_hint(error):
         sys.stderr.write(READ_ONLY_HINT + "\n")  # the traceback has been printed
-    if not exit_handler.has_clients:
+    if not open_clients.pumps:
         _leave_shell()

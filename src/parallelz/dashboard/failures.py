@@ -11,7 +11,7 @@ import msgspec
 
 from parallelz.client.wire.queries import Record
 from parallelz.dashboard import map_indices
-from parallelz.protocol.states import MESSAGE_LENGTH_MAX, Cause, cause_in, group_failures
+from parallelz.protocol.causes import MESSAGE_LENGTH_MAX, Cause, cause_in, group_failures
 
 KEYS = (*map_indices.KEYS, "status", "ename", "evalue", "engine_id", "host", "completed")
 EXAMPLES_COUNT_MAX = 5

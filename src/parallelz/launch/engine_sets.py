@@ -12,7 +12,6 @@ from typing import Any
 import msgspec
 
 from parallelz.engine.options import EngineOptions, check_engine_count
-from parallelz.engine.slots import Slots
 from parallelz.errors import ClusterError
 from parallelz.launch.cluster_file import ChangingFacts, ClusterFacts, LaunchedFacts
 from parallelz.launch.launcher import EngineSet, LaunchContext, engine_launcher
@@ -332,6 +331,8 @@ def check_request(
     if launcher == LocalEngines.name:
         check_engine_count(engine_count)
         if options.gpus_per_engine:
+            from parallelz.engine.slots import Slots  # most clusters do without
+
             directory = Path(place.socket_dir) if place.socket_dir else None
             with contextlib.closing(Slots(directory, only_looks=True)) as slots:
                 slots.take(engine_count, options)

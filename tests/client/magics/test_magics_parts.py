@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from parallelz.client.magics.cell_output import HOLD_S, HeldText, ranges_text
+from parallelz.client.magics.cell_output import HOLD_S, HeldText
 from parallelz.client.magics.completion import code_for_engines
 from parallelz.client.magics.parallel_magics import expanded
+from parallelz.ids import ranges_text
 
 
 def test_lines_that_all_have_written_are_shown_at_once() -> None:

@@ -6,7 +6,7 @@ import os
 
 from parallelz import CompositeError, EngineError, RemoteError
 from parallelz.client.results.error_text import remote_traceback
-from parallelz.client.results.failure_table import item_note, note_on
+from parallelz.client.results.item_notes import item_note, note_on
 
 FRAMES = """Traceback (most recent call last):
   File "/home/ada/fit.py", line 3, in misfit

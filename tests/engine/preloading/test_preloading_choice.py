@@ -6,13 +6,13 @@ from msgspec.structs import replace
 from parallelz import Cluster, ClusterError
 from parallelz.cli import ipenginez
 from parallelz.engine.options import EngineOptions
-from parallelz.engine.preloading import choice
+from parallelz.engine.preloading import choice, libraries
 from parallelz.options.option import from_json, to_json
 
 
 @pytest.fixture(autouse=True)
-def libraries(monkeypatch):
-    monkeypatch.setattr(choice, "LIBRARIES", ("numpy", "never_imported"))
+def only_numpy(monkeypatch):
+    monkeypatch.setattr(libraries, "LIBRARIES", ("numpy", "never_imported"))
 
 
 def test_the_program_names_its_public_subpackages():

@@ -20,9 +20,9 @@ from helpers_variants import extended
 
 from parallelz.engine.crash_log.log import CrashLog
 from parallelz.engine.options import EngineOptions
-from parallelz.engine.runtime.startup import EXIT_STARTUP
 from parallelz.engine.slots import Slot
 from parallelz.engine.supervisor.children import PAUSE_MIN_S, Child
+from parallelz.engine.supervisor.exit_causes import EXIT_STARTUP
 from parallelz.ids import SessionId, TaskId
 from parallelz.options.option import as_arguments, to_json
 from parallelz.protocol.messages import (

@@ -39,7 +39,8 @@ from parallelz import (
     settings,
 )
 from parallelz.launch import cluster_file
-from parallelz.protocol.slices import ITEM_BYTES_MAX, RANGE_NUMBER_MAX, SLICE_COUNT_MAX
+from parallelz.protocol.items import ITEM_BYTES_MAX, SLICE_COUNT_MAX
+from parallelz.protocol.slices import RANGE_NUMBER_MAX
 from parallelz.store.record import RECORD_BYTES_MAX
 from parallelz.transport.arena import Arena
 

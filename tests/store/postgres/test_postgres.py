@@ -32,9 +32,9 @@ from helpers_store import (
 
 from parallelz.ids import EngineId, SessionId, TaskId
 from parallelz.options.history import HistoryOptions
+from parallelz.protocol.error_info import ErrorInfo
 from parallelz.protocol.messages import (
     AskHistory,
-    ErrorInfo,
     Reply,
     StoreRecords,
     SubmitTask,

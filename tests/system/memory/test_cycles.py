@@ -51,3 +51,15 @@ def test_a_dropped_model_is_freed_once_the_program_has_grown(size):
     size[0] += cycles.GROWTH_BYTES_MAX
     cycles.free_cycles_since(cycles.ageing_mark())
     assert model() is None
+
+
+def test_the_first_call_only_notes_the_size(size, monkeypatch):
+    monkeypatch.setattr(cycles, "_clean_bytes", -1)
+    held, full_count = Model(), gc.get_stats()[2]["collections"]
+    model = weakref.ref(held)
+    cycles.free_cycles_since(cycles.ageing_mark())
+    assert gc.get_stats()[2]["collections"] == full_count
+    del held
+    size[0] += cycles.GROWTH_BYTES_MAX
+    cycles.free_cycles_since(cycles.ageing_mark())
+    assert model() is None

@@ -28,7 +28,7 @@ from joblib.parallel import BatchedCalls
 
 from parallelz.client.executors.executor import TaskFuture, ViewExecutor
 from parallelz.client.initializers import PoolView, check_initializer, with_initializer
-from parallelz.client.results.output.echo import OutputEcho
+from parallelz.client.results.output.answer_echo import AnswerEcho
 from parallelz.client.wire.outgoing.definitions import distinct_name
 from parallelz.compat.paths import JOBLIB_ALIAS
 from parallelz.system.python.joblib_hook import JOBLIB_NAME
@@ -87,7 +87,7 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         self._executor = None if view is None else view.executor
         self._futures: dict[TaskFuture[Any], None] = {}
         self._is_aborted = False
-        self._echo = OutputEcho(has_headings=True)
+        self._echo = AnswerEcho(has_headings=True)
 
     def configure(
         self,

@@ -9,10 +9,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
 from typing import Any
 
-from parallelz.client.results.output.display import KINDS, HeadedWriter, is_one_line
+from parallelz.client.results.output.display import HeadedWriter, is_one_line
+from parallelz.client.results.output.display_data import KINDS
 from parallelz.client.results.output.live_lines import NotebookLines, live_lines
 from parallelz.client.results.output.reader import OutputReader
-from parallelz.ids import ranges
+from parallelz.ids import ranges_text
 
 HOLD_S = 0.2
 """How long the output of an engine waits for the same output of the others."""
@@ -80,11 +81,6 @@ def grouped(texts: Iterable[str]) -> list[tuple[list[int], str]]:
         if text:
             groups.setdefault(text, []).append(number)
     return [(numbers, text) for text, numbers in groups.items()]
-
-
-def ranges_text(engine_ids: Iterable[int]) -> str:
-    """Return engine ids as a short text with ranges, such as ``0-3,6``."""
-    return ",".join(str(a) if a == b else f"{a}-{b}" for a, b in ranges(engine_ids))
 
 
 class CellOutput(ABC):

@@ -13,7 +13,7 @@ import traceback
 from collections.abc import Iterator
 from types import TracebackType
 
-from parallelz.client.results.failure_table import is_advice_on_map, is_item_note, items_in
+from parallelz.client.results.item_notes import is_advice_on_map, is_item_note, items_in
 from parallelz.errors import PACKAGE_DIR
 from parallelz.serialize.modules.files import is_own_file
 

@@ -13,11 +13,6 @@ from parallelz.client.results.task_group import TaskRef, has_failed, submissions
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.client.wire.pump import Pump
 
-CONTINUING_NOTE = (
-    "The tasks continue as long as their cluster does; cancel() of their result ends them."
-)
-
-
 ReturnWhen = Literal["FIRST_COMPLETED", "FIRST_EXCEPTION", "ALL_COMPLETED"]
 """What to wait for, as in `concurrent.futures`."""
 

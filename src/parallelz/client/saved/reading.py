@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from itertools import chain
 from typing import Any
 
-from parallelz.client.results.failure_table import note_on, numbers_text
+from parallelz.client.results.item_notes import note_on, numbers_text
 from parallelz.client.results.map_results import AsyncMapResult
 from parallelz.client.results.outcomes import Failed, outcome_of
 from parallelz.client.results.recorded import STORE_ERROR, AsyncHubResult, RecordedTask, look_up

@@ -21,7 +21,7 @@ from parallelz.client.maps.spare_items import AHEAD_PER_WORKER
 from parallelz.client.results.cancelling import cancel_soon
 from parallelz.client.results.deadlines import deadline_of, time_left
 from parallelz.client.results.outcomes import Failed
-from parallelz.client.results.output.display import KINDS
+from parallelz.client.results.output.display_data import KINDS
 from parallelz.client.results.output.reader import OutputReader
 from parallelz.client.results.task_group import places_of
 from parallelz.client.wire.connection import Connection

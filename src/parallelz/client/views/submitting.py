@@ -17,6 +17,7 @@ from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import is_parallelz_error
 from parallelz.ids import EngineId
 from parallelz.protocol.messages import TaskOptions
+from parallelz.seeds.seed_tag import with_seed_tag
 from parallelz.seeds.streams import Streams
 from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.payload import PLAIN, Call
@@ -59,7 +60,7 @@ def options_with(view: SubmittingView, streams: Streams | None) -> TaskOptions |
 
     The history thus records which seed the task had.
     """
-    return view._options() if streams is None else streams.recorded(view._options())
+    return view._options() if streams is None else with_seed_tag(view._options(), streams)
 
 
 def submit_each(

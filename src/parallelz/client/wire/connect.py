@@ -46,8 +46,6 @@ def connect(
         If the controller does not answer or refuses this client, or the tunnel cannot be
         opened.
     """
-    from parallelz.transport.tunnel import SSHServer, Tunnel
-
     if not isinstance(connection_info, ConnectionInfo | str | os.PathLike | None):
         raise TypeError(
             f"Client needs the path of a connection file, not {connection_info!r:.80}."
@@ -56,8 +54,12 @@ def connect(
         )
     settings.check_system()
     until_s = time.monotonic() + timeout_s
-    server = None if sshserver is None else SSHServer.of(sshserver, sshkey)
-    if server is None and sshkey is not None:
+    server = None
+    if sshserver is not None:
+        from parallelz.transport.tunnel import SSHServer, Tunnel  # most programs do without
+
+        server = SSHServer.of(sshserver, sshkey)
+    elif sshkey is not None:
         raise ClusterError("sshkey needs sshserver: name the host to log in to, too")
     url = (
         connection_info if isinstance(connection_info, str) and "://" in connection_info else ""

@@ -13,12 +13,11 @@ from parallelz.client.wire.outgoing.definitions import Definitions
 from parallelz.client.wire.outgoing.outbox import SmallTask, Unsent
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.submission import HAS_GIL, Submission
+from parallelz.errors import CANCELLED_NOTE
 from parallelz.ids import Digest
 from parallelz.protocol.buffers import SharedBuffer
 from parallelz.system.memory.gc_pause import pauses
 from parallelz.system.python.signal_delay import signal_delay
-
-CANCELLED_NOTE = "The tasks of this call were cancelled."
 
 # Returns the events that a tool monitors: tool 0 is the debugger, 1 measures coverage.
 _events_of = sys.monitoring.get_events

@@ -19,7 +19,7 @@ import contextlib
 from collections.abc import Collection, Iterable, Set
 
 from parallelz.engine.preloading import importing
-from parallelz.engine.preloading.choice import public_packages
+from parallelz.engine.preloading.libraries import public_packages
 from parallelz.system.memory.gc_pause import collection_paused
 
 _OF_MATPLOTLIB = (

@@ -21,7 +21,6 @@ from parallelz.system.files.text_files import read_python
 logger = logging.getLogger(__name__)
 
 CODE_NAME = "<startup>"  # the file name of startup code in tracebacks
-EXIT_STARTUP = 78  # a status that tasks are unlikely to exit with
 
 initial_names: dict[str, object] = {}
 """The variables that the startup code finds, such as the rank of an MPI engine."""

@@ -19,7 +19,7 @@ from pathlib import Path
 from types import FrameType
 
 from parallelz.engine.options import PASSED_ON
-from parallelz.engine.supervisor.children import cause_of
+from parallelz.engine.supervisor.exit_causes import cause_of
 from parallelz.settings import OUT_OF_TIME_FILE
 from parallelz.system.backoff import Backoff
 from parallelz.system.machine.cores import job_name

@@ -8,7 +8,8 @@ from types import SimpleNamespace
 import pytest
 
 from parallelz.client.results.output import echo
-from parallelz.client.results.output.echo import OutputEcho, echo_outputs
+from parallelz.client.results.output.answer_echo import echo_outputs
+from parallelz.client.results.output.echo import OutputEcho
 from parallelz.client.wire.pending.submission import Answer, Submission
 from parallelz.ids import EngineId, SessionId
 from parallelz.protocol.messages import TaskEnded

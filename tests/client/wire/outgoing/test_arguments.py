@@ -17,8 +17,8 @@ from parallelz import (
 )
 from parallelz.ids import EngineId, TaskId
 from parallelz.protocol.buffers import Buffer
+from parallelz.protocol.error_info import ErrorInfo
 from parallelz.protocol.messages import (
-    ErrorInfo,
     FetchValues,
     ProvideValue,
     SubmitMap,

@@ -15,8 +15,8 @@ import pytest
 from helpers_launchers import wait_until
 
 from parallelz import Cluster, ClusterError, EngineError
-from parallelz.engine.preloading import choice
-from parallelz.engine.preloading.choice import LIBRARIES
+from parallelz.engine.preloading import libraries
+from parallelz.engine.preloading.libraries import LIBRARIES
 from parallelz.system.machine.cores import THREAD_VARIABLES, usable_core_count
 
 pytestmark = [
@@ -30,7 +30,7 @@ NOTES_ITS_IMPORT = "import os\npid, home = os.getpid(), os.getenv('MODEL_HOME')\
 @pytest.fixture
 def new_cluster(tmp_path, monkeypatch):
     """Return a maker of clusters that know numpy and a fake library, and run in `tmp_path`."""
-    monkeypatch.setattr(choice, "LIBRARIES", ("numpy", "fake_library"))
+    monkeypatch.setattr(libraries, "LIBRARIES", ("numpy", "fake_library"))
     monkeypatch.chdir(tmp_path)
     for name in THREAD_VARIABLES:
         monkeypatch.delenv(name, raising=False)
@@ -286,7 +286,7 @@ def test_all_libraries_are_tested():
 def test_a_library_computes_in_a_fork_with_threads(new_cluster, monkeypatch, name, use):
     pytest.importorskip(name)
     package = name.partition(".")[0]
-    monkeypatch.setattr(choice, "LIBRARIES", (package,))
+    monkeypatch.setattr(libraries, "LIBRARIES", (package,))
     popular = [f"{package}.{each}" for each in SUBPACKAGES[package].split()]
     packages = [each for each in popular if hasattr(importlib.import_module(each), "__path__")]
 

@@ -8,7 +8,8 @@ from functools import partial
 from itertools import chain
 from typing import Self
 
-from parallelz.client.results.output.display import KINDS, HeadedWriter
+from parallelz.client.results.output.display import HeadedWriter
+from parallelz.client.results.output.display_data import KINDS
 from parallelz.client.results.output.live_lines import live_lines
 from parallelz.client.results.output.reader import NewOutput, OutputReader
 from parallelz.client.results.task_ends import watching
