@@ -8,8 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from parallelz.client.results.output import echo
-from parallelz.client.results.output.answer_echo import echo_outputs
-from parallelz.client.results.output.echo import OutputEcho
+from parallelz.client.results.output.answer_echo import AnswerEcho, echo_outputs
 from parallelz.client.wire.pending.submission import Answer, Submission
 from parallelz.ids import EngineId, SessionId
 from parallelz.protocol.messages import TaskEnded
@@ -59,7 +58,7 @@ def test_output_goes_on_after_a_flood(
 ) -> None:
     clock = SimpleNamespace(monotonic=lambda: 0.0)
     monkeypatch.setattr(echo, "time", clock)
-    shown = OutputEcho(has_headings=False)
+    shown = AnswerEcho(has_headings=False)
     shown.add(_ended(Outputs("flood\n" * 100_000)), 0)
     clock.monotonic = lambda: 1.0
     shown.add(_ended(Outputs("later\n")), 0)
@@ -69,7 +68,7 @@ def test_output_goes_on_after_a_flood(
 def test_a_pipe_gets_all_output_that_nobody_can_fetch_later(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    shown, text = OutputEcho(has_headings=False, is_only_copy=True), "row\n" * 5000
+    shown, text = AnswerEcho(has_headings=False, is_only_copy=True), "row\n" * 5000
     for _ in range(2):
         shown.add(_ended(Outputs(text)), 0)
     shown.finish()
