@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from parallelz.client.results.output.display import WIDGET_VIEW
+from parallelz.client.results.output.display_data import WIDGET_VIEW
 from parallelz.client.results.output.live_echo import LiveEcho
 from parallelz.client.wire.widgets import WidgetViews
 from parallelz.protocol.messages import WidgetsChanged
