@@ -9,6 +9,7 @@ import sys
 import threading
 import tracemalloc
 import warnings
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -18,6 +19,7 @@ from helpers_web_service import KEY, OTHER_KEY, defined
 
 import parallelz
 from parallelz import CorrectnessWarning, PerformanceWarning
+from parallelz.cache.on_threads.caught_errors import TOOL_IDS
 from parallelz.cache.on_threads.side_effects import SideEffects
 from parallelz.cache.storage import Shelf
 from parallelz.errors import CannotCache
@@ -663,10 +665,7 @@ async def ask(x):
 """,
 }
 
-untraced = pytest.mark.skipif(sys.gettrace() is not None, reason="needs the tracing of Python")
 
-
-@untraced
 @pytest.mark.parametrize("n", [1, 4])
 @pytest.mark.parametrize("kind", CATCHING)
 def test_placeholders_are_not_stored(service, script, cached_map, capsys, kind, n):
@@ -676,10 +675,8 @@ def test_placeholders_are_not_stored(service, script, cached_map, capsys, kind, 
     service.credit = 5
     assert cached_map(ask, "abcde", n=n) == [f"/{x} None " for x in "abcde"]
     assert "is not in the cache: it had caught" in capsys.readouterr().err
-    assert sys.gettrace() is None
 
 
-@untraced
 def test_a_success_after_a_retry_is_stored(service, script, cached_map):
     source = "def ask(x):\n    while True:\n        with contextlib.suppress(OSError):\n"
     ask = script(source + "            return get(x)")["ask"]
@@ -689,7 +686,6 @@ def test_a_success_after_a_retry_is_stored(service, script, cached_map):
     assert service.paid == 1
 
 
-@untraced
 def test_a_caught_error_of_the_data_is_stored(service, script, cached_map):
     source = (
         "def ask(x):\n    with contextlib.suppress(ValueError):\n        return int(get(x))"
@@ -699,25 +695,93 @@ def test_a_caught_error_of_the_data_is_stored(service, script, cached_map):
     assert service.paid == 1
 
 
-@untraced
-def test_a_computation_is_not_traced(cached_map):
-    source = "import sys\ndef f(x):\n    try: return sys.gettrace()\n    except OSError: pass"
-    assert cached_map(defined(source)["f"], [1]) == [None]
+WATCHED = """
+import sys
+def events():
+    monitoring, code = sys.monitoring, sys._getframe(1).f_code
+    tools = [k for k in range(6) if monitoring.get_tool(k) == "parallelz"]
+    return [(monitoring.get_events(k), monitoring.get_local_events(k, code)) for k in tools]
+def compute(x):
+    try:
+        open(".")
+    except OSError:
+        return events()
+def retry(x):
+    while True:
+        with contextlib.suppress(OSError):
+            get(x)
+            return events()
+"""
 
 
-@untraced
-def test_another_tracer_stays_and_gets_one_warning(script, cached_map):
-    def tracer(*_):
+def tools():
+    return [*map(sys.monitoring.get_tool, range(6))]
+
+
+def test_a_task_without_network_is_not_watched(script, cached_map):
+    assert cached_map(script(WATCHED)["compute"], "a") == [[]]
+
+
+def test_only_errors_are_watched_after_a_retry_and_nothing_after_the_map(
+    service, script, cached_map
+):
+    before, service.credit = tools(), 0
+    service.after_answer = lambda: setattr(service, "credit", 1)
+    assert cached_map(script(WATCHED)["retry"], "a") == [[(sys.monitoring.events.RAISE, 0)]]
+    assert tools() == before
+
+
+def test_a_map_that_ends_leaves_the_watch_of_another(service, script, cached_map):
+    source = """
+def ask(x):
+    import parallelz
+    get(x)
+    parallelz.map(get, "z", context="threads", cache="inner", progress=False)
+    with contextlib.suppress(OSError):
+        return get(x)
+"""
+    service.credit = 2
+    with pytest.warns(PerformanceWarning, match="has caught HTTPError"):
+        assert cached_map(script(source)["ask"], "a") == [None]
+
+
+def test_a_placeholder_is_seen_under_a_debugger(service, script, cached_map):
+    def debugger(*_):
         return None
 
-    ask = script(CATCHING["except"])["ask"]
-    sys.settrace(tracer)
+    ask, service.credit, before = script(CATCHING["except"])["ask"], 0, sys.gettrace()
+    sys.settrace(debugger)
     try:
-        with pytest.warns(CorrectnessWarning, match="under a debugger") as said:
-            cached_map(ask, "ab", n=1)
-        assert (len(said), sys.gettrace()) == (1, tracer)
+        with pytest.warns(PerformanceWarning, match="has caught HTTPError"):
+            assert cached_map(ask, "a", n=1) == [None]
+        assert sys.gettrace() is debugger
     finally:
-        sys.settrace(None)
+        sys.settrace(before)
+
+
+@contextmanager
+def other_tools(*ids):
+    with ExitStack() as stack:
+        for each in ids:
+            sys.monitoring.use_tool_id(each, "another tool")
+            stack.callback(sys.monitoring.free_tool_id, each)
+        yield
+
+
+@pytest.mark.parametrize("taken", TOOL_IDS)
+def test_one_free_id_of_monitoring_is_enough(service, script, cached_map, taken):
+    ask, service.credit = script(CATCHING["except"])["ask"], 0
+    with other_tools(taken), pytest.warns(PerformanceWarning, match="has caught HTTPError"):
+        assert cached_map(ask, "a") == [None]
+
+
+def test_without_a_free_id_only_tasks_without_network_are_stored(service, script, cached_map):
+    ask = script("def ask(x): return get(x) if x == 'a' else os.urandom(8)")["ask"]
+    with other_tools(*TOOL_IDS), pytest.warns(PerformanceWarning, match="sys.monitoring"):
+        first = cached_map(ask, "ab")
+    assert (first[0], service.paid) == ("/a None ", 1)
+    assert cached_map(ask, "ab") == cached_map(ask, "ab") == first
+    assert service.paid == 2
 
 
 # -- trouble with the store ----------------------------------------------------------------

@@ -345,7 +345,6 @@ def ask(x):
 """
 
 
-@pytest.mark.skipif(sys.gettrace() is not None, reason="needs the tracing of Python")
 def test_tenacity_has_its_successes_stored_but_not_its_placeholders(
     service, cached_map, monkeypatch
 ):
@@ -421,7 +420,6 @@ def test_the_status_of_the_last_response_shows_a_placeholder(
     assert service.paid == 1
 
 
-@pytest.mark.skipif(sys.gettrace() is not None, reason="needs the tracing of Python")
 def test_an_error_that_is_caught_in_another_thread_is_seen(service, cached_map):
     source = """
 import asyncio

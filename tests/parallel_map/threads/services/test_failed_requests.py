@@ -110,8 +110,11 @@ def test_an_answer_from_another_address_ends_no_outage(service, cached_map, aski
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
 def test_a_broken_connection_counts_even_if_a_library_swallows_it(service, cached_map):
     source = """
+import functools
 def ask(x):
-    return unittest.FunctionTestCase(lambda: requests.get(url + x)).run().wasSuccessful()
+    request = functools.partial(requests.get, url + x)  # so its error passes no code of ours
+    request.__name__ = 'request'
+    return unittest.FunctionTestCase(request).run().wasSuccessful()
 """
     libraries = {name: pytest.importorskip(name) for name in ("requests", "unittest")}
     ask = defined(source, url=service.url, **libraries)["ask"]
