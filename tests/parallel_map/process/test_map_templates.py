@@ -1,4 +1,4 @@
-"""Workers reuse the long containers of a function, and no task sees another one's changes."""
+"""Workers reuse the long containers of shared data, and no task sees another one's changes."""
 
 import subprocess
 import sys
@@ -8,7 +8,7 @@ import pytest
 pytestmark = pytest.mark.process
 
 SCRIPT = """
-import gzip, sys
+import collections, gzip, sys
 from functools import partial
 import parallelz
 
@@ -33,9 +33,14 @@ def score(model, k):
     return found, is_reused
 
 def log(model, k):
+    is_reused = score(model, -1)[1]
     if k == 69:
         model.words["log"] = gzip.open("log.gz", "wb")  # only its end writes it
         model.words["log"].write(b"done")
+    return is_reused
+
+def count_new(counts, k):
+    return counts[f"new{k}"] + len(counts)  # this code seems only to read
 
 if __name__ == "__main__":
     options = dict(n=1, progress=False, context=sys.argv[1] or None)
@@ -44,11 +49,16 @@ if __name__ == "__main__":
     bound = parallelz.map(partial(score, model), items, **options)
     model.keeps = True
     keeping = parallelz.map(partial(score, model), items, **options)
-    for results in (bound, keeping):
+    kept_items = parallelz.map(score, [model] * 70, items, **options)
+    model.keeps = False
+    repeated = parallelz.map(score, [model] * 70, items, **options)
+    for results in (bound, keeping, kept_items, repeated):
         assert [found for found, _ in results] == [(0, 45_001, 0)] * 70, results
         assert any(is_reused for _, is_reused in results[64:]), results
-    parallelz.map(log, [model] * 70, items, **options)
+    assert parallelz.map(log, [model] * 70, items, **options)[-1]
     assert gzip.open("log.gz").read() == b"done"
+    counts = collections.defaultdict(int, {f"word{k}": k for k in range(100_000)})
+    assert parallelz.map(partial(count_new, counts), range(4), **options) == [100_001] * 4
 """
 
 
