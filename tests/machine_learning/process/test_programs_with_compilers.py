@@ -1,0 +1,75 @@
+"""Maps and their cache work with JAX, numba and LightGBM."""
+
+import pytest
+from helpers_projects import run_project
+
+pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(600)]
+
+EDITS = """
+import os
+
+def run(factor):
+    global FACTOR
+    FACTOR = factor
+    helper = make()
+    work = lambda k: (float(helper(k)), os.urandom(8))
+    return parallelz.map(work, [1.0], cache="store", progress=False)[0]
+
+first = run(2)
+assert first[0] == 2 and run(2) == first and run(3)[0] == 3
+"""
+
+
+def test_the_cache_follows_a_function_of_numba(tmp_path):
+    pytest.importorskip("numba")
+    make = "import numba\nmake = lambda: numba.njit(lambda x: FACTOR * x)\n"
+    run_project(tmp_path, make + EDITS)
+
+
+def test_the_cache_follows_a_function_of_jax(tmp_path):
+    pytest.importorskip("jax")
+    make = (
+        "import jax\nfrom jax.nn import relu\n"
+        "make = lambda: jax.jit(jax.grad(lambda x: FACTOR * relu(x)))\n"
+    )
+    run_project(tmp_path, make + EDITS)
+
+
+SETTINGS_OF_JAX = """
+import jax
+
+def look(_):
+    config = jax.config
+    return config.jax_default_matmul_precision, config.jax_default_prng_impl, config.x64_enabled
+
+jax.config.update("jax_default_prng_impl", "rbg")
+with jax.default_matmul_precision("highest"), jax.enable_x64(True):
+    for context in ("spawn", "threads"):
+        got = parallelz.map(look, [0], context=context, progress=False)
+        assert got == [("highest", "rbg", True)], (context, got)
+"""
+
+
+def test_tasks_have_the_settings_of_jax(tmp_path):
+    pytest.importorskip("jax")
+    run_project(tmp_path, SETTINGS_OF_JAX)
+
+
+LIGHTGBM = """
+import lightgbm, numpy as np
+
+X = np.random.default_rng(0).normal(size=(200, 4))
+options = {"verbose": -1, "num_threads": 2}
+model = lightgbm.train(options, lightgbm.Dataset(X, X.sum(axis=1)), 5)
+
+def predict(k):
+    return float(model.predict(X, num_threads=2)[k])
+
+got = parallelz.map(predict, [0, 1], n=2, cache="store", progress=False)
+assert got == [predict(0), predict(1)]
+"""
+
+
+def test_a_cached_map_can_use_a_model_of_lightgbm(tmp_path):
+    pytest.importorskip("lightgbm")
+    run_project(tmp_path, LIGHTGBM)

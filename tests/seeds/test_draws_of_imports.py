@@ -1,0 +1,43 @@
+"""A new process draws the same numbers as the program while it imports the user's modules."""
+
+import pytest
+from helpers_projects import run_project
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+
+MODULES = {
+    "config": "import numpy as np\nnp.random.seed(1)\nW = np.random.rand()",
+    "reservoir": "import config, random, numpy as np\nW = np.random.rand(), random.random()",
+    "between": "import random\nA = random.random()\nimport inner\nW = A, random.random()",
+    "inner": "import random\nW = random.random()",
+    "later": "import random\nA = random.random()\nimport inner\nW = A, random.random()",
+}
+
+SCRIPT = """
+import importlib, random
+import reservoir, between
+random.random()
+import later, config, inner
+
+def look(names):
+    return [importlib.import_module(name).W for name in names], random.random()
+
+# A worker may import them in another order than the program.
+orders = [["reservoir", "config", "between", "inner"], ["config", "reservoir", "later"]]
+draws = set()
+for names in orders:
+    [(got, drawn)] = parallelz.map(look, [names], context="spawn", progress=False)
+    assert got == look(names)[0], names
+    draws.add(drawn)
+assert len(draws) == 2  # tasks still draw their own numbers
+"""
+
+
+def test_modules_have_the_numbers_that_the_program_has_drawn(tmp_path):
+    run_project(tmp_path, SCRIPT, **MODULES)
+
+
+def test_a_program_without_modules_and_gpu_libraries_imports_no_code_for_them(tmp_path):
+    script = "import sys\nparallelz.map(abs, [1, 2], progress=False)\nprint(*sys.modules)"
+    unused = {"parallelz.system.imports.draws", "parallelz.system.python.gpu_settings"}
+    assert unused.isdisjoint(run_project(tmp_path, script).split())
