@@ -7,9 +7,9 @@ pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(600)]
 
 SETTINGS = """
 import torch, calibration
-from torch import backends
 
 def look(_):
+    backends = torch.backends
     product = torch.ones(2, 2, requires_grad=True) @ torch.ones(2, 2)
     return (
         (product.dtype, product.requires_grad, product.device, calibration.SLOPE),
@@ -27,11 +27,12 @@ with parallelz.using(n=1):
     check()
     with torch.device("meta"):
         check()
-    backends.cuda.matmul.allow_tf32, backends.cudnn.allow_tf32 = True, False
+    torch.backends.cuda.matmul.allow_tf32 = True
+    torch.backends.cudnn.allow_tf32 = False
     torch.use_deterministic_algorithms(True)
     check()
     torch.set_float32_matmul_precision("highest")
-    backends.cudnn.allow_tf32 = True
+    torch.backends.cudnn.allow_tf32 = True
     torch.use_deterministic_algorithms(False)
     check()
 with torch.no_grad(), torch.autocast("cpu"):
