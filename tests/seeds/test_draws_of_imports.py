@@ -23,7 +23,7 @@ def look(names):
     return [importlib.import_module(name).W for name in names], random.random()
 
 # A worker may import them in another order than the program.
-orders = [["reservoir", "config", "between", "inner"], ["config", "reservoir", "later"]]
+orders = [["reservoir", "config", "between", "inner"], ["config", "reservoir", "later", "between"]]
 draws = set()
 for names in orders:
     [(got, drawn)] = parallelz.map(look, [names], context="spawn", progress=False)
