@@ -23,9 +23,9 @@ def look(names):
     return [importlib.import_module(name).W for name in names], random.random()
 
 # A worker may import them in another order than the program.
-orders = [["reservoir", "config", "between", "inner"], ["config", "reservoir", "later", "between"]]
+orders = ["reservoir config between inner", "config reservoir later between"]
 draws = set()
-for names in orders:
+for names in map(str.split, orders):
     [(got, drawn)] = parallelz.map(look, [names], context="spawn", progress=False)
     assert got == look(names)[0], names
     draws.add(drawn)
