@@ -63,3 +63,18 @@ def test_an_edit_of_an_array_of_cupy_counts(monkeypatch):
     assert Checksum(array).value == before
     array[-1, -1] = 1
     assert Checksum(array).value != before
+
+
+def test_a_seed_reaches_cupy_if_the_item_imports_it(tmp_path, monkeypatch):
+    (tmp_path / "cupy.py").write_text("")
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.delitem(sys.modules, "cupy", raising=False)
+    seeds = []
+    try:
+        for _ in range(2):
+            with seeding.global_stream(0, 7):
+                __import__("cupy")
+                seeds.append(os.environ["CUPY_SEED"])
+    finally:
+        del sys.modules["cupy"]
+    assert seeds[0] == seeds[1]
