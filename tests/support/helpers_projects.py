@@ -24,3 +24,14 @@ def output_of(folder, script, *flags, **modules):
     done = run_project(folder, script, *flags, **modules)
     assert (done.returncode, "Warning" in done.stderr) == (0, False), done.stderr
     return done.stdout.strip()
+
+
+def strict_output_of(folder, script, **modules):
+    """Like `output_of`, but only a `CorrectnessWarning` counts, and raises an error."""
+    start = (
+        "import warnings, parallelz\n"
+        "warnings.simplefilter('error', parallelz.CorrectnessWarning)\n"
+    )
+    done = run_project(folder, start + dedent(script), **modules)
+    assert done.returncode == 0, done.stderr
+    return done.stdout

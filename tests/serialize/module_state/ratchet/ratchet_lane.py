@@ -196,7 +196,7 @@ def import_ahead():
     AHEAD.write_text("".join(f"import {name}\n" for name in parts))
 
 
-def run_projects():
+def strict_output_ofs():
     projects = [json.loads(line) for line in sys.stdin]
     import_ahead()
     command = [sys.executable, __file__, "cluster"]
@@ -232,4 +232,4 @@ if __name__ == "__main__":
     elif sys.argv[1:] == ["plan"]:
         plan_projects()
     else:
-        run_projects()
+        strict_output_ofs()
