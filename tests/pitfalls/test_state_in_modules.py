@@ -74,7 +74,7 @@ WHOLE = (
         (REPORT, "lab.report()", None, True),
         (REPORT, "getattr(lab, 'rep' + 'ort')()", None, True),
         ("import functools\n@functools.cache\n" + REPORT, "", None, True),
-        ("class Log(dict):\n    def missing(self): print(rows)", "", None, True),
+        ("class Log:\n    def missing(self): print(rows)", "", None, True),
         (EACH, "assert os.path.exists('1.out')", "spawn", FORKS_SAFELY),  # forks skip it
         (WHOLE, "", "spawn", True),
     ],

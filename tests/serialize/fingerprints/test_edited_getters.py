@@ -97,12 +97,16 @@ for context in None, "threads":
 
 @pytest.mark.parametrize(
     ("use", "is_refused"),
-    [("config()['scale']", False), ("config()['scale'] * len(str(config()))", True)],
+    [
+        ("config()['scale']", False),
+        ("config()['scale'] * (lambda get: get()['verbose'])(GET[0])", True),
+        ("config()['scale'] * len(str(config()))", True),
+    ],
 )
 def test_an_edit_of_a_key_that_tasks_cannot_read_is_no_obstacle(keys_after, use, is_refused):
     edit = (
         "@functools.cache\ndef config(): return {'scale': 2, 'verbose': False}\n"
-        f"def task(x): return x * {use}\nconfig()['verbose'] = True"
+        f"def task(x): return x * {use}\nGET = [config]\nconfig()['verbose'] = True"
     )
     with pytest.raises(CannotCache) if is_refused else contextlib.nullcontext():
         keys_after(edit)

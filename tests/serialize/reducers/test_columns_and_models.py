@@ -1,6 +1,8 @@
 """Arrow's slices, texts in columns, pydantic's models, and objects that forward attributes."""
 
 import dataclasses
+import sys
+import types
 
 import pandas as pd
 import polars as pl
@@ -56,6 +58,9 @@ def test_the_key_of_a_batch_does_not_depend_on_other_rows():
         lambda names: pa.table({"path": names}),
         lambda names: pa.array(names).dictionary_encode(),
         lambda names: pa.array([{"paths": names}]),
+        lambda names: pa.StructArray.from_arrays(
+            [names, pa.array([2**62] * 2, "timestamp[s]")], "ab"
+        ),
         lambda names: pl.DataFrame({"path": names, "n": [1, 2]}),
         lambda names: pl.Series(names, dtype=pl.Categorical),
         lambda names: pl.Series([{"paths": names}]),
@@ -63,6 +68,14 @@ def test_the_key_of_a_batch_does_not_depend_on_other_rows():
 )
 def test_the_cache_sees_the_names_of_files_in_a_column(make):
     assert hashed(make(["a.dat", "b.dat"]))[1] >= {"a.dat", "b.dat"}
+
+
+def test_a_module_of_a_class_of_its_own_travels_by_name(monkeypatch):
+    class Backend(types.ModuleType):  # as `torch.backends.cudnn`
+        pass
+
+    monkeypatch.setitem(sys.modules, "some_backend", module := Backend("some_backend"))
+    assert payload.load(*payload.dump([lambda: 1, module]))[1] is module
 
 
 def test_the_missing_value_of_dataclasses_stays_itself():

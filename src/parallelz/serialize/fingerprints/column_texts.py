@@ -6,7 +6,7 @@ They may name input files. pandas keeps its texts in such columns, too.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from parallelz.system.python.named_classes import instances
@@ -17,17 +17,24 @@ _OF_TEXTS = re.compile("string|categorical|enum", re.IGNORECASE)  # also inside 
 
 def texts_in(value: Any) -> Iterator[str]:  # noqa: ANN401 - any object of these libraries
     """Yield the strings in a value. pyarrow pickles its tables as their arrays."""
-    # Only texts are converted: a date beside them may be out of Python's range.
-    parts: list[object] = []
+    for part in _parts_of(value):
+        if type(part) is str:
+            yield part
+        elif part is not None:
+            yield from texts_in(part)
+
+
+def _parts_of(value: Any) -> Iterable[object]:  # noqa: ANN401 - any object
+    """Return strings, or inner columns. Other cells may not convert, such as a distant date."""
+    parts: Iterable[object] = ()
     if instances([value], "pyarrow.Array") and _OF_TEXTS.search(str(value.type)):
         if instances([value], "pyarrow.StructArray"):
             parts = value.flatten()
         elif instances([value], "pyarrow.MapArray"):
             parts = [value.keys, value.items]
-        elif value.type.num_fields and hasattr(value, "flatten"):  # any kind of list
-            parts = [value.flatten()]
         else:
-            parts = value.to_pylist()
+            is_list = value.type.num_fields and hasattr(value, "flatten")
+            parts = [value.flatten()] if is_list else value.to_pylist()
     elif instances([value], "polars.Series") and _OF_TEXTS.search(str(value.dtype)):
         if hasattr(value.dtype, "fields"):
             parts = [value.struct.unnest()]
@@ -35,8 +42,4 @@ def texts_in(value: Any) -> Iterator[str]:  # noqa: ANN401 - any object of these
             parts = [value.explode()] if value.dtype.is_nested() else value.to_list()
     elif instances([value], "polars.DataFrame"):
         parts = value.get_columns()
-    for part in parts:
-        if type(part) is str:
-            yield part
-        elif part is not None:
-            yield from texts_in(part)
+    return parts
