@@ -15,6 +15,15 @@ def meet(k):  # so that both workers get an item
         time.sleep(0.01)
 """
 CORE = "import random\nrng = random.Random({})\ndef draw(): return rng.random()"
+ONCE = """
+import functools, random
+class Model:
+    def __init__(self): self.rng, self.w = random.Random(0), None
+    {}
+    def weight(self): {}
+rng = model = Model()
+def draw(): return model.weight
+"""
 LATE = "def f(k):\n    meet(k)\n    from lab.core import draw, rng\n    {}\n"
 MAP = "print(len(set(parallelz.map(f, range(2), n=2, context={!r}))))"
 
@@ -33,8 +42,28 @@ def test_a_generator_is_refused_if_only_tasks_import_its_module(tmp_path, contex
         (CORE.format("__import__('os').getpid()"), "return draw()"),
         (CORE.format(0), "rng.seed(k); return draw()"),
         (CORE.format(0) + "\nWEIGHT = draw()", "return k"),
+        (
+            CORE.format(0).replace("def", "import functools\n@functools.cache\ndef"),
+            "return k + draw()",
+        ),
+        (
+            ONCE.format("@functools.cached_property", "return self.rng.random()"),
+            "return k + draw()",
+        ),
+        (
+            ONCE.format("@property", "self.w = self.w or self.rng.random(); return self.w"),
+            "return k + draw()",
+        ),
     ],
-    ids=["no seed", "own seed", "seeded by tasks", "drawn at the import"],
+    ids=[
+        "no seed",
+        "own seed",
+        "seeded by tasks",
+        "at the import",
+        "memo",
+        "property",
+        "attribute",
+    ],
 )
 def test_such_a_generator_is_no_obstacle_if_numbers_do_not_repeat(tmp_path, core, body):
     script = MEETING + LATE.format(body) + MAP.format(None)
@@ -71,6 +100,12 @@ WHOLE = (
     [
         ("if __name__ == '__main__': print(rows)", "", None, False),
         (REPORT, "", None, False),
+        (
+            "def main(a, b):\n    def show(): print(rows)\n    return map(show, a, b)",
+            "",
+            None,
+            True,
+        ),
         (REPORT, "lab.report()", None, True),
         (REPORT, "getattr(lab, 'rep' + 'ort')()", None, True),
         ("import functools\n@functools.cache\n" + REPORT, "", None, True),
