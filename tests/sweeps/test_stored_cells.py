@@ -67,7 +67,9 @@ def study(tmp_path):
 
 def test_looking_returns_only_stored_rows(study):
     assert study.run(compute=False) == []
-    assert study.said == "Found 0 of 4 results of simulate in the cache\n"
+    assert study.said.endswith(
+        " does not exist\nFound 0 of 4 results of simulate in the cache\n"
+    )
     rows = study.run({"size": [2, 0, 1]})
     assert study.run(compute=False) == [rows[2], rows[0]]
     assert study.said == "Found 2 of 4 results of simulate in the cache\n"
