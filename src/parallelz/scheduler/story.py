@@ -348,7 +348,7 @@ def _why_unused(scheduler: Scheduler, lane: Lane) -> str:
         tasks += [task for host in planner.hosts.of_lane(lane) for task in host.booked]
         what = "tasks with several cores"
         if any(task.runs_alone for task in tasks):
-            what = "a task that was killed for lack of memory, and runs again alone"
+            what = "a task that has run out of memory, and runs again alone"
         parts.append(f"{engines} reserved for {what}")
     if count := len(lane.spared & lane.engines.keys()):
         engines = f"{count} engines are" if count > 1 else "1 engine is"
