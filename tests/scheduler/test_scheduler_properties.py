@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hypothesis.strategies as st
+import pytest
 from helpers_scheduler import engine_session
 from helpers_world import Cluster, Known
 from hypothesis import settings
@@ -429,6 +430,31 @@ class SchedulerMachine(RuleBasedStateMachine):
             cluster.feed(Tick())
 
 
+class FullGpuMachine(SchedulerMachine):
+    """The same world, in which tasks also find the GPU full."""
+
+    @initialize(count=st.integers(2, ENGINES_MAX), task_count=st.integers(1, 8))
+    def begin(self, count: int, task_count: int) -> None:
+        self.make = Scheduler
+        self.cluster = Cluster(self.make())
+        for _ in range(count):
+            self.cluster.deliver(self.cluster.arrive([], {}))
+        self.submit_map(ME, task_count, Digest(b"f"))
+
+    @precondition(lambda self: self.cluster.engines)
+    @rule(data=st.data(), count=st.integers(1, 4))
+    def find_the_gpu_full(self, data: st.DataObject, count: int) -> None:
+        for _ in range(count):
+            number = self._engine(data)
+            engine = self.cluster.engines[number]
+            self.cluster.deliver(number)
+            if engine.running is not None:
+                self.cluster.finish(number, "gpu full")
+            while engine.results:
+                self.cluster.report(number)
+            self.tick(0.0)
+
+
 class _Draw:
     """Chance that replays: the middle of the range, then the end, then the beginning."""
 
@@ -442,3 +468,5 @@ class _Draw:
 
 SchedulerMachine.TestCase.settings = settings(stateful_step_count=50)
 TestScheduler = SchedulerMachine.TestCase
+FullGpuMachine.TestCase.settings = settings(stateful_step_count=30)
+TestFullGpu = pytest.mark.slow(FullGpuMachine.TestCase)

@@ -208,7 +208,8 @@ class Contract(Promises):
 
     def _starts_max(self, plan: Plan) -> int:
         """Retries are counted anew by each controller, but without any it starts once."""
-        return 1 + (plan.retries + plan.host_retries) * (1 + len(self._crashes_s))
+        retries = plan.retries + plan.host_retries + plan.gpu_retries
+        return 1 + retries * (1 + len(self._crashes_s))
 
     def _start(self, task_id: TaskId, run: Run, options: TaskOptions) -> Iterator[str]:
         if options.engine_ids is not None and run.engine_id not in options.engine_ids:

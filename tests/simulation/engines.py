@@ -39,6 +39,7 @@ from parallelz.protocol.messages import (
     TasksDropped,
     Welcome,
 )
+from parallelz.protocol.outputs import Outputs
 from parallelz.protocol.roles import ToEngine
 from parallelz.protocol.slices import Times
 from simulation.network import Network
@@ -240,6 +241,7 @@ class SimEngine(SimProcess):
         now_s = self.timeline.wall_clock()
         is_first = len(self._witness.starts[task.task_id]) == 1
         error: ErrorInfo | None = None
+        outputs: Outputs | None = None
         if interrupt:
             error = ErrorInfo("KeyboardInterrupt", interrupt)
         elif not is_known:
@@ -248,10 +250,12 @@ class SimEngine(SimProcess):
             error = ErrorInfo("OSError", BROKEN)
         elif work.outcome == "error" or (work.outcome == "flaky" and is_first):
             error = ErrorInfo("ValueError", "as the payload says")
+        elif work.outcome == "too large" or (work.outcome == "large" and is_first):
+            error = ErrorInfo("OutOfMemoryError", "as the payload says")
+            outputs = Outputs(is_gpu_full=True)
         if error is not None:
-            result = TaskFinished(
-                task.task_id, "error", started_s, now_s, error=error, run=task.run
-            )
+            result = TaskFinished(task.task_id, "error", started_s, now_s, error=error)
+            result = msgspec.structs.replace(result, outputs=outputs, run=task.run)
             buffers: Sequence[Buffer] = ()
         elif _refuses(work, self.engine_id, is_first=is_first):
             error = ErrorInfo("UnmetDependency", "as the payload says")

@@ -125,6 +125,7 @@ class Promises:
             case "error":
                 is_interrupted = is_asked_for or any(c.interrupts for c in self._clients)
                 is_to_fail = plan.work.outcome in ("error", "flaky") or is_interrupted
+                is_to_fail = is_to_fail or plan.gpu_retries > 0
                 is_to_fail = is_to_fail or (plan.kind == "direct" and plan.work.outcome != "ok")
                 runs = self._witness.finished.get(plan.task_id, [])
                 return is_to_fail and any(run.status != "ok" for run in runs)
@@ -181,7 +182,7 @@ class Promises:
         return True
 
     def _starts_max(self, plan: Plan) -> int:
-        return 1 + plan.retries + plan.host_retries
+        return 1 + plan.retries + plan.host_retries + plan.gpu_retries
 
     def _start(self, task_id: TaskId, run: Run, options: TaskOptions) -> Iterator[str]:
         if options.engine_ids is not None and run.engine_id not in options.engine_ids:

@@ -65,6 +65,8 @@ def _crowding(scheduler: Scheduler, task: Batch, engine: Engine) -> Iterator[str
         rivals = [each for each in rivals if each.runs_alone or key_of(each) == key_of(task)]
     if rivals and any(each.runs_alone for each in here):
         yield f"with {task.id}, the retry of a task that ran out of memory is not alone: {here}"
+    if task.needs_whole_gpu and any(each.is_draining for each in host.engines.values()):
+        yield f"{task.id} needs the whole GPU, and starts before the drained engines have left"
     limit = planner.throttles.limit(key_of(task), host)
     count = len({each.engine_id for each in here if key_of(each) == key_of(task)})
     if limit is not None and count > limit:

@@ -122,7 +122,7 @@ class Rules:
         most = len(self._witness.starts[task_id]) - sum(e not in losses for e in refused_by)
         least = most - sum(e in losses for e in refused_by)
         if end.status == "engine-lost" and end.engine_id >= 0:
-            if not least <= 1 + plan.retries <= most:
+            if not least - plan.gpu_retries <= 1 + plan.retries <= most:
                 yield f"{task_id} was lost after {most} runs with {plan.retries} retries"
         elif end.status in ("ok", "error") and not least <= end.run_count <= most:
             yield f"{task_id} ran {most} times, of which {end.run_count} were counted"

@@ -78,6 +78,7 @@ class Simulation:
         self.faults = Faults.drawn(random) if faults is None else faults
         self._broken_share = BROKEN_SHARE if faults is None else 0.0
         self._broken_random = Random(f"broken {seed}")
+        self._share_a_gpu = workload is not None and workload.large > 0
         self.witness = Witness()
         self.log = RecordLog(self._crash_after_loss)
         self.keeps_history = random.random() >= NO_HISTORY
@@ -161,6 +162,8 @@ class Simulation:
         if not self._has_healed and random.random() < 0.7:
             labels = random.sample(LABELS, random.randint(0, len(LABELS)))
             resources = {"gpu": float(random.randint(0, 2))}
+        if self._share_a_gpu:
+            resources = {}
         engine = SimEngine(
             self.network,
             f"engine-{number}",

@@ -19,7 +19,7 @@ from parallelz.protocol.buffers import Buffer, view_of
 from parallelz.protocol.messages import TaskOptions
 from parallelz.protocol.slices import Pickles
 
-Outcome = Literal["ok", "error", "flaky", "unmet", "busy"]
+Outcome = Literal["ok", "error", "flaky", "unmet", "busy", "large", "too large"]
 Kind = Literal["balanced", "direct"]
 
 HOST_CORES = 4
@@ -36,7 +36,7 @@ class SimWork(msgspec.Struct, array_like=True, frozen=True):
     value: int
     duration_s: float
     # flaky: the first run fails; unmet: every second engine refuses; busy: the first run is
-    # refused for `BUSY_S`
+    # refused for `BUSY_S`; large: the first run finds the GPU full; too large: each does
     outcome: Outcome = "ok"
     is_stubborn: bool = False  # an interrupt does not end it
     actor_s: float = 0.0  # it creates an actor that lives so long; inf: as long as its client
@@ -87,6 +87,11 @@ class Plan(NamedTuple):
     def retries(self) -> int:
         """How many runs may follow the first."""
         return 0 if self.options is None else self.options.retries
+
+    @property
+    def gpu_retries(self) -> int:
+        """How many more runs may follow those that found the GPU full."""
+        return 2 if self.work.outcome in ("large", "too large") else 0
 
     @property
     def host_retries(self) -> int:

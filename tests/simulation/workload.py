@@ -69,6 +69,9 @@ class Workload:
         How many tasks take up to a second, for nine that are short.
     actors
         Part of the direct tasks that create an actor.
+    large
+        Part of the tasks of maps that find the GPU full. Then all engines share one, so
+        `picky` must be 0.
     """
 
     period_s: float = 6.0
@@ -91,6 +94,7 @@ class Workload:
     leave: float = 0.2
     long: float = 0.5
     actors: float = 0.0
+    large: float = 0.0
 
 
 class Script:
@@ -157,7 +161,7 @@ class Script:
         client.submit(work, options, frame)
 
     def _batch(self, client: SimClient) -> None:
-        works = [self._work() for _ in range(self._random.randint(2, 30))]
+        works = [self._on_gpu(self._work()) for _ in range(self._random.randint(2, 30))]
         retries = self._random.choice([0, 0, 1])
         self._count += len(works)
         options, start = TaskOptions(retries=retries) if retries else None, works[0].value
@@ -296,6 +300,12 @@ class Script:
             (outcome,) = random.choices(outcomes, weights)
         is_stubborn = random.random() < 0.1
         return SimWork(random.randrange(1000), random.random() * scale_s, outcome, is_stubborn)
+
+    def _on_gpu(self, work: SimWork) -> SimWork:
+        if self._workload.large and self._random.random() < self._workload.large:
+            outcome = self._random.choice(["large", "too large"])
+            return msgspec.structs.replace(work, outcome=outcome)
+        return work
 
     def _options(self, client: SimClient) -> TaskOptions | None:
         random = self._random

@@ -26,6 +26,7 @@ from parallelz.protocol.messages import (
     TaskFinished,
     TaskOptions,
 )
+from parallelz.protocol.outputs import Outputs
 from parallelz.scheduler.events import (
     Action,
     AskValues,
@@ -44,6 +45,7 @@ from parallelz.scheduler.scheduler import Scheduler
 from parallelz.scheduler.task import Stop, TaskState
 
 NOT_SET_UP = ErrorInfo("InitializerFailed", "the initializer load raised OSError")
+GPU_FULL = Outputs(is_gpu_full=True)
 
 
 @dataclass
@@ -57,6 +59,7 @@ class Known:
     message: SubmitMap | SubmitTask | None = None
     starts: int = 0  # that count against its retries
     ok_runs: int = 0
+    full_count: int = 0  # of its starts that found the GPU full
     refused: set[int] = field(default_factory=set)
     stop_asked: bool = False  # aborted or cancelled
     not_before_s: float = 0.0
@@ -107,6 +110,8 @@ class Cluster:
         actions = self.scheduler.handle(event, source, self.now_s)
         assert foretold is None or foretold in actions
         self.journal.append((event, source, self.now_s, actions))
+        if isinstance(event, TaskFinished) and event.outputs == GPU_FULL:
+            self._note_room(source)
         for action in actions:
             self._check(action)
         placed = {a.engine_id for a in actions if isinstance(a, PlaceBatch)}
@@ -149,6 +154,20 @@ class Cluster:
                 self.told.append((action.session_id, int(action.text.split()[1])))
             case _:
                 pass
+
+    def _note_room(self, source: SessionId) -> None:
+        """The scheduler may drain engines for a full GPU, but never the last one."""
+        roster = self.scheduler.roster
+        drained = [
+            self.engines[each.id]
+            for each in roster.engines.values()
+            if each.is_draining and not self.engines[each.id].is_draining
+        ]
+        if drained:
+            assert roster.by_session[source].is_draining, "the failed worker stays"
+            assert any(each.takes_tasks for each in roster.engines.values()), "none stays"
+        for engine in drained:
+            engine.is_draining = True
 
     def _holds_any(self, engine_id: EngineId) -> bool:
         return any(known.where == engine_id for known in self.known.values())
@@ -242,7 +261,7 @@ class Cluster:
         """What must hold between any two events."""
         validate(self.scheduler)
         for task_id, known in self.known.items():
-            limit = 1 + max(known.options.retries, 0)
+            limit = 1 + max(known.options.retries, 0) + min(known.full_count, 2)
             assert known.starts <= limit, f"{task_id} started {known.starts} times"
             task = self.scheduler.tasks.find(task_id)
             assert (task is None) == (task_id in self.ended), task_id
@@ -295,7 +314,8 @@ class Cluster:
         task_id, run = engine.running.task_id, engine.running.run
         engine.running = None
         error = NOT_SET_UP if status == "not set up" else None
-        status = "unmet" if error else status
+        outputs = GPU_FULL if status == "gpu full" else None
+        status = "unmet" if error else "error" if outputs else status
         engine.results.append(
             TaskFinished(
                 task_id,
@@ -303,11 +323,13 @@ class Cluster:
                 10.0,
                 10.0 + duration_s,
                 error=error,
+                outputs=outputs,
                 retry_after_s=retry_after_s,
                 run=run,
             )
         )
         known = self.known[task_id]
+        known.full_count += outputs is not None
         if status == "unmet":
             known.starts -= 1
         self._start(number)
@@ -342,7 +364,7 @@ class Cluster:
             elif result.status == "unmet" and not result.retry_after_s:
                 known.refused.add(number)
             delay_s = known.options.retry_delay_s
-            if result.status == "error" and delay_s:
+            if result.status == "error" and delay_s and result.outputs is None:
                 known.not_before_s = self.now_s + 0.004 + delay_s
             elif result.status == "unmet":
                 known.not_before_s = self.now_s + 0.004 + result.retry_after_s

@@ -1,0 +1,199 @@
+"""Maps on a fake GPU that is full, or whose context an item has broken."""
+
+from __future__ import annotations
+
+import pytest
+from helpers_gpu import run_with_fake_gpu
+from helpers_variants import extended
+
+pytestmark = [
+    pytest.mark.process,
+    pytest.mark.slow,
+    pytest.mark.linux(reason="the fake driver is a library for Linux"),
+]
+
+NOTICE = "the GPU has too little memory for all workers"
+FORKS = "sys.modules['cupy'] = type(sys)('cupy')\n"  # the program has a library for the GPU
+NEW_PROCESSES = "fake_gpu.start()\n"
+WORKERS = [pytest.param(FORKS, id="forks"), pytest.param(NEW_PROCESSES, id="new")]
+TRAIN = """
+def train(item):
+    note_start(item)
+    try:
+        fake_gpu.Tensor(4)
+    finally:
+        meet(3)
+    return item
+"""
+
+
+@pytest.mark.parametrize("workers", WORKERS)
+def test_a_map_finishes_although_its_workers_do_not_fit_together(tmp_path, workers):
+    script = """
+assert parallelz.map(train, range(9), n=3, chunksize=1) == [*range(9)]
+assert 1 < max(starts().values()) <= 3, starts()
+"""
+    assert run_with_fake_gpu(tmp_path, workers + TRAIN + script).count(NOTICE) == 1
+
+
+@pytest.mark.parametrize(
+    "call",
+    extended(
+        "[*parallelz.imap(train, iter(range(6)), n=3)]",
+        "parallelz.map(train, range(6), n=3, chunksize=2, return_exceptions=True)",
+        "[k['result'] for k in parallelz.sweep(train, {'item': range(6)}, n=3, cache=True)]",
+    ),
+)
+def test_so_do_its_other_forms(tmp_path, call):
+    script = f"{FORKS}{TRAIN}assert {call} == [*range(6)]"
+    assert run_with_fake_gpu(tmp_path, script).count(NOTICE) == 1
+
+
+def test_a_block_keeps_the_smaller_size_and_warns_once(tmp_path):
+    script = """
+with parallelz.using(n=3):
+    assert parallelz.map(train, range(6), chunksize=1) == [*range(6)]
+    Path("starts").unlink()
+    assert parallelz.map(train, range(6)) == [*range(6)]
+    assert max(starts().values()) == 1
+"""
+    assert run_with_fake_gpu(tmp_path, TRAIN + script).count(NOTICE) == 1
+
+
+def test_the_next_map_has_all_workers_again(tmp_path):
+    script = """
+parallelz.map(abs, range(3), n=3)  # from the second map on, the cluster is kept
+assert parallelz.map(train, range(6), n=3, chunksize=1) == [*range(6)]
+parallelz.map(lambda _: meet(6), range(3), n=3, chunksize=1)
+"""
+    assert NOTICE in run_with_fake_gpu(tmp_path, NEW_PROCESSES + TRAIN + script)
+
+
+def test_an_item_gets_the_whole_gpu_and_starts_at_most_three_times(tmp_path):
+    script = """
+def train(size):
+    note_start(size)
+    weights = fake_gpu.Tensor(1)  # a failed start must not keep them
+    meet(3)
+    fake_gpu.Tensor(size - 1)
+    return size
+
+sizes = [2, 11, 10, 3]
+results = parallelz.map(train, sizes, n=3, chunksize=1, return_exceptions=True)
+assert "out of memory" in str(results.pop(1)) and results == [2, 10, 3], results
+assert max(starts().values()) <= 3, starts()
+"""
+    run_with_fake_gpu(tmp_path, FORKS + script)
+
+
+def test_the_last_worker_frees_the_tensors_of_a_failed_start(tmp_path):
+    script = """
+def train(item):
+    weights = fake_gpu.Tensor(5)
+    meet(2)
+    return item + fake_gpu.Tensor(5).gigabytes
+
+assert parallelz.map(train, range(2), n=2) == [5, 6]
+"""
+    run_with_fake_gpu(tmp_path, FORKS + script)
+
+
+def test_an_item_that_is_too_large_ends_the_map_with_its_error(tmp_path):
+    script = """
+try:
+    parallelz.map(lambda size: fake_gpu.Tensor(size).gigabytes, [1, 99], n=2)
+except fake_gpu.OutOfMemoryError as error:
+    assert any("item 1 " in note for note in error.__notes__), error.__notes__
+else:
+    sys.exit("no error")
+"""
+    run_with_fake_gpu(tmp_path, FORKS + script)
+
+
+@pytest.mark.parametrize(
+    ("block", "options"),
+    [("nullcontext()", ", n=3, retries=0"), ("Cluster(n=3) as rc, using(rc)", "")],
+    ids=["retries=0", "the user's cluster"],
+)
+def test_no_item_starts_twice(tmp_path, block, options):
+    script = f"""
+from contextlib import nullcontext
+from parallelz import Cluster, using
+with {block}:
+    results = parallelz.map(train, range(6), chunksize=1, return_exceptions=True{options})
+assert "out of memory" in str(results) and max(starts().values()) == 1, (results, starts())
+"""
+    assert NOTICE not in run_with_fake_gpu(tmp_path, FORKS + TRAIN + script)
+
+
+@pytest.mark.parametrize("workers", WORKERS)
+def test_an_assert_fails_only_its_item_or_the_rest_of_its_chunk(tmp_path, workers):
+    script = """
+def step(item):
+    fake_gpu.launch(is_wrong=item == 1)
+    return item
+
+for size, failed in {1: [1], 3: [1, 2]}.items():
+    results = parallelz.map(step, range(9), n=1, chunksize=size, return_exceptions=True)
+    assert [k for k, each in enumerate(results) if each != k] == failed, results
+"""
+    assert "engine" not in run_with_fake_gpu(tmp_path, workers + script)
+
+
+def test_a_broken_worker_finishes_a_long_chunk(tmp_path):
+    script = """
+from parallelz.engine.io_thread import TASK_GRACE_S
+
+def step(item):
+    if item:
+        return time.sleep(TASK_GRACE_S + 1)
+    fake_gpu.launch(is_wrong=True)
+
+first, second = parallelz.map(step, range(2), n=1, chunksize=2, return_exceptions=True)
+assert "device-side assert" in str(first) and second is None, (first, second)
+"""
+    run_with_fake_gpu(tmp_path, FORKS + script)
+
+
+def test_the_engine_of_a_user_keeps_its_variables_after_an_assert(tmp_path):
+    script = """
+with parallelz.Cluster(n=1) as rc, parallelz.using(rc):
+    rc[0]["history"] = [1, 2]
+    step = lambda _: fake_gpu.launch(is_wrong=True)
+    [error] = parallelz.map(step, [0], return_exceptions=True)
+    assert "device-side assert" in str(error) and rc[0]["history"] == [1, 2]
+"""
+    run_with_fake_gpu(tmp_path, script)
+
+
+def test_neither_a_map_nor_an_error_loads_the_driver(tmp_path):
+    script = """
+def has_driver():
+    return "libcuda" in Path("/proc/self/maps").read_text()
+
+results = parallelz.map(lambda k: 1 / k and has_driver(), [0, 1], n=1, return_exceptions=True)
+assert results[1] is False, results
+parallelz.map(lambda _: fake_gpu.launch(), range(2))
+assert not has_driver()
+"""
+    run_with_fake_gpu(tmp_path, FORKS + script)
+
+
+def test_only_a_map_that_may_use_a_gpu_gives_up_bare_forks(tmp_path):
+    script = """
+def is_bare(function):
+    return parallelz.map(function, [0]) == [os.getpid()]
+
+def with_import(item):
+    if item:
+        import jax.numpy
+    return os.getppid()
+
+assert is_bare(lambda _: os.getppid())
+assert "parallelz.system.machine.gpus" not in sys.modules
+os.environ["CUDA_VISIBLE_DEVICES"] = ""
+assert is_bare(with_import)
+os.environ["CUDA_VISIBLE_DEVICES"] = "0"
+assert not is_bare(with_import)
+"""
+    run_with_fake_gpu(tmp_path, script)
