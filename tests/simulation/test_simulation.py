@@ -39,11 +39,12 @@ def test_promises_hold_with_actors(seed):
     Simulation(seed, faults, Workload(tasks_count=100, actors=0.5)).run()
 
 
-@pytest.mark.parametrize("first_seed", [400, *extended(403, 406, 409)])
+@pytest.mark.slow
+@pytest.mark.parametrize("first_seed", [400, *extended(420, 440)])
 def test_promises_hold_where_tasks_find_the_gpu_full(first_seed):
     workload = Workload(tasks_count=100, batch=5.0, picky=0.0, large=0.1)
     start_counts = set()
-    for seed in range(first_seed, first_seed + 3):
+    for seed in range(first_seed, first_seed + 20):
         simulation = Simulation(seed, workload=workload)
         simulation.run()
         start_counts |= {
@@ -52,7 +53,7 @@ def test_promises_hold_where_tasks_find_the_gpu_full(first_seed):
             for task_id, plan in client.plans.items()
             if plan.gpu_retries and plan.options is None
         }
-    assert start_counts >= {1, 2}
+    assert start_counts >= {1, 2, 3}
 
 
 @pytest.mark.parametrize("seed", [100, 101, *extended(*range(102, 106))])
