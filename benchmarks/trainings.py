@@ -31,7 +31,10 @@ fake_gpu.start()
 }
 SYSTEMS = {  # the import, and the sweep
     "loop": ("", "[train(**cell) for cell in cells]"),
-    "joblib": ("import joblib", "joblib.Parallel(N)(joblib.delayed(train)(**k) for k in cells)"),
+    "joblib": (
+        "import joblib",
+        "joblib.Parallel(N)(joblib.delayed(train)(**k) for k in cells)",
+    ),
     "sweep": (
         "import parallelz",
         "[row['result'] for row in parallelz.sweep(train, grid, n=N, progress=False)]",

@@ -24,7 +24,6 @@ def test_workers_share_one_import_of_torch_only_if_the_map_needs_it(tmp_path):
             torch.optim.Adam(model.parameters())
             # A fork starts with no processor time, and its pages are shared.
             cost = time.process_time(), psutil.Process().memory_full_info().uss
-            print(*cost, file=sys.stderr)
             return os.getppid(), model.weight.sum().item(), *cost
 
         def other(_):

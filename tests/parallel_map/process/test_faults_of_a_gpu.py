@@ -140,6 +140,31 @@ for size, failed in {1: [1], 3: [1, 2]}.items():
     assert "engine" not in run_with_fake_gpu(tmp_path, workers + script)
 
 
+@pytest.mark.parametrize("retries", [0, 1])
+def test_a_worker_ends_if_its_library_would_fall_back_to_the_cpu(tmp_path, retries):
+    script = f"""
+def device(item):
+    "As JAX: a process that had no room to start on the GPU then uses the CPU."
+    if "DEVICE" not in os.environ:
+        os.environ["DEVICE"] = "cpu"
+        try:
+            fake_gpu.Tensor(4)
+        except fake_gpu.OutOfMemoryError:
+            text = "Unable to initialize backend 'cuda': INTERNAL: no supported devices found"
+            raise RuntimeError(text) from None
+        finally:
+            meet(3)
+        os.environ["DEVICE"] = "gpu"
+    time.sleep(0.05)
+    return os.environ["DEVICE"]
+
+options = dict(n=3, chunksize=1, return_exceptions=True, retries={retries})
+results = parallelz.map(device, range(12), **options)
+assert "cpu" not in results and (results == ["gpu"] * 12) == bool({retries}), results
+"""
+    run_with_fake_gpu(tmp_path, FORKS + script)
+
+
 def test_a_broken_worker_finishes_a_long_chunk(tmp_path):
     script = """
 from parallelz.engine.io_thread import TASK_GRACE_S
