@@ -61,6 +61,7 @@ from simulation.work import (
 RESULTS_PERIOD_S = 0.002  # as in `engine.engine`
 RESCUE_PERIOD_S = 0.005
 LINGER_S = 0.3  # from the order to stop to the end of the process
+GPU_FULL = ErrorInfo("OutOfMemoryError", "as the payload says")
 
 
 class _Arrived(NamedTuple):
@@ -241,19 +242,16 @@ class SimEngine(SimProcess):
         now_s = self.timeline.wall_clock()
         is_first = len(self._witness.starts[task.task_id]) == 1
         error: ErrorInfo | None = None
-        outputs: Outputs | None = None
         if interrupt:
             error = ErrorInfo("KeyboardInterrupt", interrupt)
         elif not is_known:
             error = ErrorInfo("UnknownFunction", "the engine was never told what it is")
         elif self.is_broken:
             error = ErrorInfo("OSError", BROKEN)
-        elif work.outcome == "error" or (work.outcome == "flaky" and is_first):
-            error = ErrorInfo("ValueError", "as the payload says")
-        elif work.outcome == "too large" or (work.outcome == "large" and is_first):
-            error = ErrorInfo("OutOfMemoryError", "as the payload says")
-            outputs = Outputs(is_gpu_full=True)
+        else:
+            error = _error_of(work, is_first=is_first)
         if error is not None:
+            outputs = Outputs(is_gpu_full=True) if error is GPU_FULL else None
             result = TaskFinished(task.task_id, "error", started_s, now_s, error=error)
             result = msgspec.structs.replace(result, outputs=outputs, run=task.run)
             buffers: Sequence[Buffer] = ()
@@ -432,6 +430,13 @@ def _singles(message: Message, buffers: Sequence[Buffer]) -> list[Result]:
     if isinstance(message, BatchFinished):
         return [message.single(place, buffers) for place in range(len(message.data))]
     return [(message, buffers)] if isinstance(message, TaskFinished) else []
+
+
+def _error_of(work: SimWork, *, is_first: bool) -> ErrorInfo | None:
+    if work.outcome == "error" or (work.outcome == "flaky" and is_first):
+        return ErrorInfo("ValueError", "as the payload says")
+    is_full = work.outcome == "too large" or (work.outcome == "large" and is_first)
+    return GPU_FULL if is_full else None
 
 
 def _refuses(work: SimWork, engine_id: EngineId, *, is_first: bool) -> bool:
