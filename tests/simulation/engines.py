@@ -39,6 +39,7 @@ from parallelz.protocol.messages import (
     TasksDropped,
     Welcome,
 )
+from parallelz.protocol.outputs import Outputs
 from parallelz.protocol.roles import ToEngine
 from parallelz.protocol.slices import Times
 from simulation.network import Network
@@ -60,6 +61,7 @@ from simulation.work import (
 RESULTS_PERIOD_S = 0.002  # as in `engine.engine`
 RESCUE_PERIOD_S = 0.005
 LINGER_S = 0.3  # from the order to stop to the end of the process
+GPU_FULL = ErrorInfo("OutOfMemoryError", "as the payload says")
 
 
 class _Arrived(NamedTuple):
@@ -246,12 +248,12 @@ class SimEngine(SimProcess):
             error = ErrorInfo("UnknownFunction", "the engine was never told what it is")
         elif self.is_broken:
             error = ErrorInfo("OSError", BROKEN)
-        elif work.outcome == "error" or (work.outcome == "flaky" and is_first):
-            error = ErrorInfo("ValueError", "as the payload says")
+        else:
+            error = _error_of(work, is_first=is_first)
         if error is not None:
-            result = TaskFinished(
-                task.task_id, "error", started_s, now_s, error=error, run=task.run
-            )
+            outputs = Outputs(is_gpu_full=True) if error is GPU_FULL else None
+            result = TaskFinished(task.task_id, "error", started_s, now_s, error=error)
+            result = msgspec.structs.replace(result, outputs=outputs, run=task.run)
             buffers: Sequence[Buffer] = ()
         elif _refuses(work, self.engine_id, is_first=is_first):
             error = ErrorInfo("UnmetDependency", "as the payload says")
@@ -428,6 +430,13 @@ def _singles(message: Message, buffers: Sequence[Buffer]) -> list[Result]:
     if isinstance(message, BatchFinished):
         return [message.single(place, buffers) for place in range(len(message.data))]
     return [(message, buffers)] if isinstance(message, TaskFinished) else []
+
+
+def _error_of(work: SimWork, *, is_first: bool) -> ErrorInfo | None:
+    if work.outcome == "error" or (work.outcome == "flaky" and is_first):
+        return ErrorInfo("ValueError", "as the payload says")
+    is_full = work.outcome == "too large" or (work.outcome == "large" and is_first)
+    return GPU_FULL if is_full else None
 
 
 def _refuses(work: SimWork, engine_id: EngineId, *, is_first: bool) -> bool:
