@@ -7,6 +7,7 @@ import gc
 import importlib.util
 import itertools
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -24,6 +25,7 @@ import pytest
 from helpers_postgres import PostgresServer, find_programs, running_server
 from helpers_process_fixtures import ProcessModule
 from helpers_processes import words_of
+from helpers_skips import NOTES_VARIABLE, SkipCheck
 from hypothesis import HealthCheck, Phase
 from hypothesis import settings as hypothesis_settings
 
@@ -223,6 +225,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="run every test, also of services and long variants",
     )
     parser.addoption(
+        "--needing",
+        metavar="A|B",
+        help="run only the tests that need one of these libraries",
+    )
+    parser.addoption(
         "--rewrite", action="store_true", help="rewrite tests/scheduler/scenarios/*.txt"
     )
 
@@ -237,6 +244,9 @@ def pytest_configure(config: pytest.Config) -> None:
             hypothesis_settings.load_profile("quick")
     if config.getoption("numprocesses", None) and not hasattr(config, "workerinput"):
         config.pluginmanager.register(EarlyFailures(config))
+    notes = os.environ.pop(NOTES_VARIABLE, None)  # a pytest that this one starts notes nothing
+    if notes and not config.option.collectonly:
+        config.pluginmanager.register(SkipCheck(Path(notes)))
     if SHORT_ROOT and config.option.basetemp is None:  # `tmp_path` must be short for sockets
         directory = tempfile.TemporaryDirectory(dir=SHORT_ROOT, ignore_cleanup_errors=True)
         config.option.basetemp = directory.name
@@ -277,8 +287,10 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 
 @pytest.hookimpl(trylast=True)  # after `-m` has deselected tests
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Begin with the files that take long, so that quick ones fill the gap at the end."""
+    if libraries := config.getoption("--needing"):
+        items[:] = [item for item in items if selection.is_needing(item, libraries)]
     for item in items:
         _skip_if_for_another_system(item)
     long = ("process", "service", "slow")
@@ -414,6 +426,8 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
         command, cwd=pyfuncitem.config.rootpath, capture_output=True, text=True, check=False
     )
     assert done.returncode == 0, done.stdout + done.stderr
+    if skipped := re.search(r"^SKIPPED \[1\] \S+ (.*)", done.stdout, re.MULTILINE):
+        pytest.skip(skipped[1])
     return True
 
 

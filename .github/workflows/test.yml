@@ -24,7 +24,7 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          python-version-file: .python-version
+          python-version: "3.15"
       - run: pip install -e ".[dev]"
       - run: make check
 
@@ -52,7 +52,7 @@ jobs:
     runs-on: ubuntu-latest
     # The scripts are for Debian. Tests of services and limits create namespaces and mounts.
     container:
-      image: python:3.14-bookworm
+      image: python:3.15-bookworm
       options: --privileged --init --shm-size=4g
     timeout-minutes: 60
     env:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import inspect
+import re
 from pathlib import Path
 
 import pytest
@@ -37,6 +39,20 @@ def is_in_process_folder(path: Path) -> bool:
 def has_no_quick_test(path: Path) -> bool:
     """Return whether that is certain without importing the file, which takes time."""
     return path.match("test_*.py") and is_in_process_folder(path) and path not in SMOKE_FILES
+
+
+def is_needing(test: pytest.Function, libraries: str) -> bool:
+    """Return whether a test needs one of these libraries, which are a regular expression.
+
+    It does if its id or a fixture has that name, or if it or its file's top asks for it.
+    """
+    if re.search(rf"(?<![a-z])({libraries})", " ".join([test.name, *test.fixturenames]), re.I):
+        return True
+    asking = rf'(importorskip|needs)\([^)]*"({libraries})'
+    return bool(
+        re.search(asking, inspect.getsource(test.function), re.I)
+        or re.search(rf"^\S.*{asking}", inspect.getsource(test.module), re.I | re.M)
+    )
 
 
 def add_markers(test: pytest.Item) -> None:

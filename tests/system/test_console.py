@@ -24,7 +24,7 @@ print(ascii(shown.value), file=sys.stderr)
 
 
 @pytest.mark.process
-@pytest.mark.skipif(not WINDOWS, reason="only the consoles of Windows have code pages")
+@pytest.mark.skipif(not WINDOWS, reason="needs Windows: code pages")
 def test_a_console_shows_all_letters() -> None:
     command = [sys.executable, "-c", PROGRAM]
     done = subprocess.run(command, capture_output=True, text=True, check=False, **OWN_TERMINAL)

@@ -23,7 +23,7 @@ from parallelz.ids import SessionId
 
 ME = SessionId("me")
 
-needs_gil = pytest.mark.skipif(not registration.HAS_GIL, reason="tasks need the context")
+needs_gil = pytest.mark.skipif(not registration.HAS_GIL, reason="needs the GIL")
 
 
 class Client:

@@ -1,6 +1,5 @@
 """`parallelz.map` gives what the plain loop gives, or says why not, with forks and without."""
 
-import importlib.util
 import os
 import re
 import subprocess
@@ -11,6 +10,7 @@ import pytest
 from helpers_daemons import need
 from helpers_fork_scripts import FORK_ROWS, PLOTS
 from helpers_map_scripts import ROWS, Error, Warns
+from helpers_skips import needs
 
 from parallelz.parallel_map.bare.choice import SWITCH_VARIABLE
 from parallelz.system.processes.forks import FORKS_SAFELY
@@ -74,10 +74,10 @@ def test_tasks_save_plots_after_the_script_has_used_the_screen(tmp_path):
 
 
 def compare(row, tmp_path, kinds_of_workers):
-    if row.needs and not importlib.util.find_spec(row.needs):
-        pytest.skip(f"it needs {row.needs}")
+    if row.needs:
+        needs(row.needs)
     if not (row.is_portable or FORKS_SAFELY):
-        pytest.skip("it needs the commands or forks of Linux")
+        pytest.skip("needs Linux: its commands or forks")
     loop = run(row.script, tmp_path / "loop")
     assert loop.returncode == 0, loop.stderr
     for workers in kinds_of_workers:

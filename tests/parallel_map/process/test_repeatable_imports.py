@@ -1,10 +1,10 @@
 """A kernel is forked only if its modules' imports give the same results in every process."""
 
-import importlib.util
 import subprocess
 import sys
 
 import pytest
+from helpers_skips import needs
 
 from parallelz.parallel_map.kernel.guesses import _REPEATABLE
 
@@ -109,7 +109,6 @@ def test_calls_of_the_standard_library(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("package", INSTALLED)
 def test_calls_of_a_library(tmp_path, package):
-    if importlib.util.find_spec(package) is None:
-        pytest.skip(f"{package} is not installed")
+    needs(package)
     module = "astropy.units" if package == "astropy" else package
     assert_repeatable(tmp_path, f"import {module}", [INSTALLED[package]])

@@ -4,7 +4,6 @@ One part of the preamble could change the back end, and so hide what the others 
 seeded subsets of the parts run, too, and each run checks which back end it has got.
 """
 
-import importlib.util
 import json
 import os
 import random
@@ -17,6 +16,7 @@ import time
 from collections import Counter
 
 import pytest
+from helpers_skips import needs
 
 from parallelz.parallel_map.bare.choice import SWITCH_VARIABLE
 
@@ -24,9 +24,6 @@ pytestmark = [
     pytest.mark.process,
     pytest.mark.extended,
     pytest.mark.linux(reason="only Linux has all back ends"),
-    pytest.mark.skipif(
-        not all(map(importlib.util.find_spec, ["numba", "h5py"])), reason="needs numba and h5py"
-    ),
 ]
 
 # What the script does first, and an expression with which a task then uses that.
@@ -275,7 +272,7 @@ def runs():
     # HDF5 locks its file, and a program with a locked file takes the cluster.
     unlocked = [name for name in PARTS if name != "hdf5"]
     yield [*PARTS], ["cluster", "new"]
-    yield unlocked, ["bare"]
+    yield unlocked, ["bare", "new"]
     for seed in range(2):
         chosen = random.Random(seed).sample([*PARTS], len(PARTS) // 2)
         for is_chosen in (True, False):
@@ -336,11 +333,13 @@ def run(parts, kind, directory, *, has_slow_reader):
 
 
 RUNS = [*runs()]
+IDS = [f"{number}{'-h5py' * ('hdf5' in parts)}" for number, (parts, _) in enumerate(RUNS)]
 
 
-@pytest.mark.parametrize("number", range(len(RUNS)))
+@pytest.mark.parametrize("number", range(len(RUNS)), ids=IDS)
 def test_programs_match_their_loops(number, tmp_path):
     parts, kinds = RUNS[number]
+    needs("numba", *["h5py"] * ("hdf5" in parts))
     expected = run(parts, "loop", tmp_path / "loop", has_slow_reader=False)
     assert len(expected["warnings"]) == 2
     for turn, kind in enumerate(kinds):

@@ -130,7 +130,7 @@ def test_imap_hashes_an_array_again_after_the_loop_has_edited_it(cached_imap):
     assert [sums_with(1), sums_with(2)] == [[0, 1], [0, 2]]
 
 
-@pytest.mark.skipif(sys.version_info[:2] != (3, 14), reason="keys contain bytecode")
+@pytest.mark.skipif(sys.version_info[:2] != (3, 14), reason="needs Python 3.14")  # its bytecode
 def test_a_function_keeps_its_key_of_release_0_9(cached_map, monkeypatch):
     monkeypatch.setattr(platform, "python_version", lambda: "3.14.8")
     monkeypatch.setattr("parallelz.serialize.modules.program_settings._SETTINGS", {})

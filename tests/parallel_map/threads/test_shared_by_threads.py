@@ -111,7 +111,7 @@ def overlap(block, run=tmap):
 
 
 shared_filters = pytest.mark.skipif(
-    getattr(sys.flags, "context_aware_warnings", 0), reason="no shared filters"
+    getattr(sys.flags, "context_aware_warnings", 0), reason="needs the GIL: shared filters"
 )
 
 

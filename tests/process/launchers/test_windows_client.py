@@ -17,9 +17,7 @@ PYTHON = os.environ.get("PARALLELZ_WINDOWS_PYTHON", "")
 
 pytestmark = [
     pytest.mark.process,
-    pytest.mark.skipif(
-        not PYTHON, reason="PARALLELZ_WINDOWS_PYTHON names no Python under Wine"
-    ),
+    pytest.mark.skipif(not PYTHON, reason="needs Windows: PARALLELZ_WINDOWS_PYTHON is not set"),
 ]
 
 PROGRAM = """

@@ -55,7 +55,7 @@ def test_numba_gets_more_threads_than_it_had_at_its_import(shared):
     lv = shared.load_balanced_view([1])
     found = [lv.with_flags(cores=cores).apply_sync(threads) for cores in (None, 2, None)]
     if found[0][1] == "workqueue":
-        pytest.skip("this layer of numba cannot grow")
+        pytest.skip("OpenMP is not installed, and numba's own layer cannot grow")
     assert [count for count, _ in found] == [1, 2, 1]
 
 

@@ -250,21 +250,16 @@ def test_a_type_that_a_quoted_annotation_names_may_change(engine):
 
 
 @pytest.mark.parametrize(
-    ("oldest", "source"),
+    "source",
     [
-        (11, LABELLED + "def task(): return A.X.label"),
-        (11, "T = typing.TypeVar('T', bound={!r})\ndef task(): return T.__bound__"),
-        (12, "def task[T: {!r}](): return T.__bound__"),
-        (
-            12,
-            "def task[T: (int, {!r})](): return T.__constraints__",
-        ),
-        (13, "class A[T = {!r}]: ...\ndef task(): return A.__type_params__[0].__default__"),
+        LABELLED + "def task(): return A.X.label",
+        "T = typing.TypeVar('T', bound={!r})\ndef task(): return T.__bound__",
+        "def task[T: {!r}](): return T.__bound__",
+        "def task[T: (int, {!r})](): return T.__constraints__",
+        "class A[T = {!r}]: ...\ndef task(): return A.__type_params__[0].__default__",
     ],
 )
-def test_members_and_type_parameters_are_part_of_a_key(oldest, source):
-    if sys.version_info.minor < oldest:
-        pytest.skip("needs newer syntax")
+def test_members_and_type_parameters_are_part_of_a_key(source):
     one, same, other = (key_of(Program("one-", START + source.format(x))) for x in "aab")
     assert one == same != other
 

@@ -23,7 +23,7 @@ def test_a_path_is_rebuilt_as_the_kind_of_its_receiver(path):
     assert texts_in({"in": [path]}) == {"in", Path.__module__, "Path", path.as_posix()}
 
 
-@pytest.mark.skipif(sys.platform != "win32", reason="only Windows has other modules behind os")
+@pytest.mark.skipif(sys.platform != "win32", reason="needs Windows: its modules behind os")
 @pytest.mark.parametrize("value", [os.path, os.path.join, os.path.isdir, os.listdir])
 def test_the_functions_of_os_are_those_of_the_receiver(value):
     assert texts_in([value]).isdisjoint({"nt", "ntpath"})

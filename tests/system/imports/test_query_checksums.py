@@ -30,7 +30,7 @@ print(len(query), Checksum(query).value != before)
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(find_spec("django") is None, reason="needs Django")
+@pytest.mark.skipif(find_spec("django") is None, reason="Django is not installed")
 def test_a_query_of_django_runs_only_when_the_program_reads_it():
     # In a process of its own, because Django's configuration cannot be undone.
     output = subprocess.check_output([sys.executable, "-c", PROGRAM], text=True)

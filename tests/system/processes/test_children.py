@@ -191,7 +191,7 @@ print(child.pid, ascii(sys.prefix))
     assert line_of(parent) == seen
 
 
-@pytest.mark.skipif(os.name != "nt", reason="only Windows has pythonw.exe")
+@pytest.mark.skipif(os.name != "nt", reason="needs Windows: pythonw.exe")
 def test_child_of_pythonw_has_a_console_and_can_redirect_its_programs(
     start: Start, tmp_path: Path
 ) -> None:
@@ -205,7 +205,7 @@ subprocess.run(f"echo {{bool(ctypes.windll.kernel32.GetConsoleCP())}}", shell=Tr
     assert (tmp_path / "output").read_bytes().strip() == b"True"
 
 
-@pytest.mark.skipif(sys.platform == "darwin", reason="it searches there")
+@pytest.mark.skipif(sys.platform == "darwin", reason="needs Linux or Windows: macOS searches")
 def test_leader_knows_without_a_search_that_it_has_no_programs(start: Start) -> None:
     leader = start("""
 from parallelz.system.processes import descendants

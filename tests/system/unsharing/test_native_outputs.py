@@ -20,7 +20,7 @@ PARENT = "import subprocess, sys; subprocess.run([sys.executable, '-c', sys.argv
 
 
 @pytest.mark.process
-@pytest.mark.skipif(not FORKS_SAFELY, reason="only Linux forks the program")
+@pytest.mark.skipif(not FORKS_SAFELY, reason="needs Linux: forks of the program")
 def test_the_file_to_which_the_parent_prints_is_not_watched(tmp_path):
     with (tmp_path / "log").open("w") as log:
         command = [sys.executable, "-c", PARENT, CHILD]

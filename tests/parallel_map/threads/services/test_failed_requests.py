@@ -102,8 +102,6 @@ def test_failures_are_repeated_and_answers_are_stored(service, cached_map, askin
 @pytest.mark.parametrize("package", GETS)
 def test_an_answer_from_another_address_ends_no_outage(service, cached_map, asking, package):
     ask = asking(package)
-    if package == "requests" and sys.modules["urllib3"].__version__.startswith("1."):
-        pytest.skip("this urllib3 does not tell the address")
     assert not is_stored(service, cached_map, ask, ["/page429", "/licence200"])
 
 
@@ -436,8 +434,7 @@ print(parallelz.map(abs, [-1], context="threads", cache="cache", progress=False)
 
 
 def test_an_alias_of_httpx_gets_no_warning(tmp_path):
-    if not hasattr(pytest.importorskip("httpx2"), "alias_httpx"):
-        pytest.skip("this httpx2 has no alias")
+    pytest.importorskip("httpx2")
     command = [sys.executable, "-W", "error::UserWarning", "-c", WITH_ALIAS]
     ended = subprocess.run(
         command, cwd=tmp_path, capture_output=True, text=True, timeout=TIMEOUT_S, check=False

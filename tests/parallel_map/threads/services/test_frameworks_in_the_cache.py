@@ -4,12 +4,13 @@ import copy
 import subprocess
 import sys
 import sysconfig
-from importlib.util import find_spec, spec_from_file_location
+from importlib.util import spec_from_file_location
 from pathlib import Path
 from types import ModuleType, SimpleNamespace
 from unittest import mock
 
 import pytest
+from helpers_skips import needs
 from helpers_web_service import KEY, OTHER_KEY, defined
 
 from parallelz.parallel_map.threads import cached
@@ -33,8 +34,7 @@ def cost_of_script(service, tmp_path, monkeypatch):
     monkeypatch.setenv("DSPY_CACHEDIR", str(tmp_path / "dspy_cache"))
 
     def cost_of(package, source):
-        if find_spec(package) is None:
-            pytest.skip(f"needs {package}")
+        needs(package)
         command, before = [sys.executable, "-c", START + source, service.url], service.paid
         subprocess.run(command, cwd=tmp_path, timeout=TIMEOUT_S, check=True)
         return service.paid - before

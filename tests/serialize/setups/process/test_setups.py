@@ -321,7 +321,7 @@ def test_a_new_setup_frees_those_that_have_ended(connect, main, tmp_path):
 
 @pytest.mark.parametrize("engine_count", [1, 2])
 def test_the_initializer_of_joblib_runs_for_its_jobs_alone(connect, main, engine_count):
-    joblib = pytest.importorskip("joblib", "1.5")
+    joblib = pytest.importorskip("joblib")
     rc, jobs = connect(), [joblib.delayed(main.sizes)()] * 3
     rc.load_balanced_view(rc.ids[:engine_count]).register_joblib_backend("with setups")
     with joblib.parallel_config("with setups", initializer=main.set_up, initargs=[5]):
