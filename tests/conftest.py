@@ -290,7 +290,9 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Begin with the files that take long, so that quick ones fill the gap at the end."""
     if libraries := config.getoption("--needing"):
-        items[:] = [item for item in items if selection.is_needing(item, libraries)]
+        others = {item for item in items if not selection.is_needing(item, libraries)}
+        config.hook.pytest_deselected(items=[*others])
+        items[:] = [item for item in items if item not in others]
     for item in items:
         _skip_if_for_another_system(item)
     long = ("process", "service", "slow")

@@ -90,7 +90,7 @@ PROGRAMS = {
     "sklearn": """
         from sklearn.ensemble import HistGradientBoostingRegressor
         rows = [[x] for x in range(60)]
-        model = HistGradientBoostingRegressor(max_iter=5)
+        model = HistGradientBoostingRegressor(max_iter=5, random_state=0)
         model.fit(rows, [x * SCALE for x in range(60)])
         def f(k): return model.predict([[20 * k]]).round(4)
         """,
@@ -166,8 +166,8 @@ PROGRAMS = {
         """,
     "pint": """
         import pint
-        units = pint.get_application_registry()
-        def f(k): return (k * SCALE * units.km).to("m")
+        step = pint.Quantity(SCALE, "km")
+        def f(k): return (k * step).to("m")
         """,
     "astropy": """
         from astropy import units

@@ -14,9 +14,7 @@ from helpers_systems import WINDOWS
 
 from parallelz import Client
 
-jupyter = pytest.importorskip(
-    "jupyter_client.manager", reason="the extra `test` was installed before it had ipykernel"
-)
+jupyter = pytest.importorskip("jupyter_client.manager")
 pytestmark = pytest.mark.process
 
 TIMEOUT_S = 60
