@@ -84,7 +84,7 @@ class Prefixed(requests.Session):
 """
 
 
-@pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::DeprecationWarning")
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
 @pytest.mark.parametrize("name", CLIENTS)
 def test_a_client_counts_by_what_decides_its_answers(service, cached_map, name):
     package, make, call = CLIENTS[name]
@@ -150,7 +150,7 @@ CHANGES = {  # the text before and after, and what the second run then says
 }
 
 
-@pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::DeprecationWarning")
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
 @pytest.mark.parametrize("change", CHANGES)
 def test_one_change_between_two_runs(service, cached_map, capsys, change):
     pytest.importorskip("openai")
@@ -199,7 +199,7 @@ def test_scripts_share_a_cache_and_a_kill_loses_only_the_running_items(service, 
     assert 80 <= service.paid == paid <= 84
 
 
-@pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::DeprecationWarning")
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
 @pytest.mark.parametrize("context", ["threads", pytest.param(None, marks=pytest.mark.process)])
 def test_the_address_of_a_client_that_tasks_create_counts(
     service, cached_map, monkeypatch, context
@@ -237,7 +237,7 @@ def test_the_query_of_a_client_counts(service, cached_map, package, client, call
             assert version in cached_map(names["ask"], "a")[0]
 
 
-@pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::DeprecationWarning")
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
 def test_the_settings_of_a_module_count(service, cached_map, monkeypatch):
     openai = pytest.importorskip("openai")
     ask = defined(f"import openai as client\ndef ask(x): return {CHAT}")["ask"]

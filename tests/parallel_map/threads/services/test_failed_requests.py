@@ -269,7 +269,7 @@ def test_a_mock_in_place_of_a_wrapped_name_leaves_no_trace(
     check_outage(ask)
 
 
-@pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::DeprecationWarning")
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
 @pytest.mark.parametrize("package", ["httpx", "requests", "aiohttp"])
 def test_vcrpy_records_and_replays(
     service, cached_map, asking, check_outage, unwrapped, package
@@ -284,7 +284,6 @@ def test_vcrpy_records_and_replays(
     check_outage(ask)
 
 
-@pytest.mark.filterwarnings("ignore::DeprecationWarning")
 @pytest.mark.parametrize(
     ("package", "module", "name"),
     [
