@@ -8,6 +8,7 @@ function. Neither the function nor its arguments are unpickled here.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import batched
 
 import msgspec
 
@@ -32,7 +33,6 @@ from parallelz.store.restored import (
     RestoredFunction,
     frames_in,
 )
-from parallelz.structures.chunks import chunked
 from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import CorrectnessWarning
 
@@ -107,7 +107,7 @@ def _definitions_of(
             )
         digests.setdefault(record["digest"], task_id)
     found: dict[Digest, Definition] = {}
-    for some in chunked(digests, FUNCTIONS_COUNT_MAX):
+    for some in batched(digests, FUNCTIONS_COUNT_MAX):
         what = {"digests": some}
         functions = ask_recorder(connection, "functions", what, list[RestoredFunction])
         for digest, name, data, frames in map(msgspec.structs.astuple, functions):
@@ -185,7 +185,7 @@ def _inputs_of(connection: Connection, task_ids: set[TaskId]) -> dict[TaskId, Ho
     ledger = connection.ledger
     held = {each: Hold(*place) for each in task_ids if (place := ledger.find(each))}
     missing = sorted(task_ids - held.keys())
-    for some in chunked(missing, IDS_COUNT_MAX):
+    for some in batched(missing, IDS_COUNT_MAX):
         tasks = recorded_tasks(connection, some)
         look_up(connection, tasks)
         for task_id, task in zip(some, tasks, strict=True):

@@ -14,8 +14,8 @@ from typing import Any
 
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.reducers.table import is_copied_generator
+from parallelz.system.python.library_seeds import has_fixed_seed
 from parallelz.system.python.named_classes import imported
-from parallelz.system.python.numpy_seed import has_fixed_seed
 
 _WITHOUT_GENERATORS = {*sys.stdlib_module_names, "parallelz", "numpy", "pandas", "IPython"}
 """Only for speed: these have most modules of a usual program."""

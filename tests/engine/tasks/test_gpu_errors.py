@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from parallelz.engine.tasks.gpu_errors import says_gpu_is_full
-from parallelz.engine.tasks.import_hooks import GPU_LIBRARIES
 from parallelz.parallel_map.cluster.choice import PRELOADED_LIBRARIES
+from parallelz.system.machine.gpu_libraries import GPU_LIBRARIES
 
 
 @pytest.mark.parametrize(

@@ -11,6 +11,7 @@ import itertools
 import time
 from collections.abc import Mapping, Sequence
 from functools import partial
+from itertools import batched
 from pathlib import Path
 from typing import Any
 
@@ -33,7 +34,6 @@ from parallelz.protocol.messages import AskFiles
 from parallelz.serialize.fingerprints.uses import working_directory
 from parallelz.serialize.functions.definitions import named_definition
 from parallelz.serialize.payload import PLAIN
-from parallelz.structures.chunks import chunked
 from parallelz.system.output.safe_writes import write_safely
 from parallelz.system.python.packages import package_listing, versions_in
 from parallelz.transport.sockets import host_id
@@ -124,7 +124,7 @@ class EngineSurroundings:
         self, cwd: str, questions: Sequence[Question], *, waits_for_engine: bool
     ) -> list[Any]:
         answers: list[Any] = []
-        for some in chunked(questions, QUESTIONS_MAX):
+        for some in batched(questions, QUESTIONS_MAX):
             while (data := self._first_reply(packed_questions(cwd, some))) is None:
                 if not waits_for_engine or not isinstance(self._targets, str | None):
                     raise CannotCache("no engine is left to check the files")

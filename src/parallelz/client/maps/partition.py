@@ -9,6 +9,7 @@ import contextlib
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
+from itertools import batched
 from typing import Any, SupportsIndex
 
 from parallelz.client.results.parts import Item, check_dist, cut, kind_of
@@ -18,7 +19,6 @@ from parallelz.protocol.safe_strings import brief_repr
 from parallelz.serialize.lazy_input.passive import are_in_memory, are_passive
 from parallelz.serialize.lazy_input.undo_log import columns_as_read, list_as_read
 from parallelz.serialize.payload import BOUND, BOUND_CHUNK, CHUNK, Call, describe_unpicklable
-from parallelz.structures.chunks import chunked
 
 Columns = Sequence[Iterable[object]]
 """The sequences of a map: one for each argument of its function."""
@@ -107,10 +107,10 @@ def chunks_of_columns(
             part = slice(start, min(start + length, shortest))
             yield tuple(each[part] for each in sequences)
     elif len(sequences) == 1:
-        for items in chunked(sequences[0], length):
+        for items in batched(sequences[0], length):
             yield (items,)
     else:
-        for rows in chunked(zip(*sequences, strict=False), length):
+        for rows in batched(zip(*sequences, strict=False), length):
             yield tuple(zip(*rows, strict=True))
 
 

@@ -6,7 +6,7 @@ import contextlib
 import os
 import time
 from collections.abc import Sequence
-from itertools import chain
+from itertools import batched, chain
 from typing import Any
 
 from parallelz.client.results.item_notes import note_on, numbers_text
@@ -32,7 +32,6 @@ from parallelz.protocol.answers import QueueStatus
 from parallelz.protocol.messages import AskQueues
 from parallelz.store import saved_maps
 from parallelz.store.saved_requests import Delete, Open
-from parallelz.structures.chunks import chunked
 from parallelz.system.memory.gc_pause import collection_paused
 
 __tracebackhide__ = is_parallelz_error
@@ -166,7 +165,7 @@ class SavedHubResult(AsyncHubResult, SavedMapResult):
 
     def _poll(self, *, everything: bool) -> None:
         self._unread = [task for task in self._unread if task.pending_count]
-        for some in chunked(self._unread, IDS_COUNT_MAX):
+        for some in batched(self._unread, IDS_COUNT_MAX):
             # The history first, because the files have all that has ended there.
             try:
                 statuses = statuses_of(self._connection, some)

@@ -7,6 +7,7 @@ after all earlier records. So clients always read their own writes.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import batched
 from typing import Any, cast
 
 import msgspec
@@ -15,7 +16,6 @@ from parallelz.client.wire.connection import Connection, Request
 from parallelz.ids import TaskId
 from parallelz.protocol.answers import Overview
 from parallelz.protocol.messages import AskHistory, AskState, Question
-from parallelz.structures.chunks import chunked
 
 IDS_COUNT_MAX = 5_000  # ids per query
 SLOW = "the history is slow to answer: it first writes all earlier tasks"
@@ -62,7 +62,7 @@ def known_records(
     Tasks that the history does not have, perhaps because they were purged, are left out.
     """
     found: dict[TaskId, Record] = {}
-    for some in chunked(task_ids, IDS_COUNT_MAX):
+    for some in batched(task_ids, IDS_COUNT_MAX):
         records = find_records(connection, {"msg_id": {"$in": list(some)}}, keys)
         found |= {record["msg_id"]: record for record in records}
     return found
@@ -88,7 +88,7 @@ def known_statuses(connection: Connection, task_ids: Sequence[TaskId]) -> dict[T
     A status is a word such as "ok", "error" or "pending". Unknown tasks are left out.
     """
     found: dict[TaskId, str] = {}
-    for some in chunked(task_ids, IDS_COUNT_MAX):
+    for some in batched(task_ids, IDS_COUNT_MAX):
         found |= ask_recorder(connection, "status", {"task_ids": some})
     return found
 

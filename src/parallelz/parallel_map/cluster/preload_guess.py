@@ -5,10 +5,10 @@ from __future__ import annotations
 import sys
 from types import FunctionType, ModuleType
 
-from parallelz.engine.tasks.import_hooks import GPU_LIBRARIES
 from parallelz.serialize.by_value.walk import used_by, walk
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.modules.user_modules import is_own
+from parallelz.system.machine.gpu_libraries import GPU_LIBRARIES
 
 
 def modules_to_preload(function: object) -> tuple[str, ...]:

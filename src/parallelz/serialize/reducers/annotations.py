@@ -1,7 +1,8 @@
 """Reads and sets annotations, which Python evaluates only on demand.
 
 A function ``__annotate__`` computes them. It may fail, and it refers to the whole script
-or class. So the sender evaluates it, and a name without a value travels as text.
+or class. So the sender evaluates it, and a name without a value travels as text. The models
+of pydantic compile their annotations, which may name later classes, or each other.
 """
 
 from __future__ import annotations
@@ -137,3 +138,27 @@ def reduce_forward_ref(name: Any) -> object:  # noqa: ANN401 - differs between P
     if all(each is None for each in held):
         return name.__reduce_ex__(5)
     return (ForwardRef, (name.evaluate(format=Format.STRING),))
+
+
+def complete_model(kind: Any) -> None:  # noqa: ANN401 - any class
+    """Resolve the names in a model that was defined before them, as its first use would."""
+    if vars(kind).get("__pydantic_complete__") is False and hasattr(kind, "model_rebuild"):
+        with contextlib.suppress(Exception):  # the tasks may never use it
+            kind.model_rebuild(raise_errors=False, _parent_namespace_depth=0)
+
+
+def reduce_with_own_schema(compiled: Any) -> tuple[object, ...]:  # noqa: ANN401 - of pydantic
+    """Reduce a validator or serializer, with a copy of its schema.
+
+    Models that name each other share parts of their schemas. One would be compiled while the
+    unpickler has yet to fill such a part.
+    """
+    make, (schema, *others) = compiled.__reduce__()
+    return make, (_copied(schema), *others)
+
+
+def _copied(part: object) -> object:
+    if type(part) is dict:
+        kept = ["default"] if part.get("type") == "default" else []  # the user's object
+        return {key: each if key in kept else _copied(each) for key, each in part.items()}
+    return [*map(_copied, part)] if type(part) is list else part

@@ -1,5 +1,6 @@
-"""Pickles the simplest DataFrames and Series as their numbers and their axes.
+"""Pickles tables compactly: the simplest ones of pandas, and slices of pyarrow's.
 
+A simple DataFrame or Series travels as its numbers and its axes.
 For a small one, pandas' own pickle takes as long as a typical task does. Only the sender looks
 at private attributes, so every version of pandas can load these pickles. The names of columns
 are the same in most items, so they are pickled and unpickled once, and then copied.
@@ -7,6 +8,7 @@ are the same in most items, so they are pickled and unpickled once, and then cop
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import pickle
 import sys
@@ -148,3 +150,25 @@ def _make_dataframe(values: Array, index: object, columns: object) -> Pandas:
     import pandas
 
     return pandas.DataFrame(values.T, _axis(pandas, index), _axis(pandas, columns), copy=False)
+
+
+_SLACK_BYTES = 1024
+
+
+def arrow_types() -> list[type]:
+    """Return pyarrow's classes of arrays, of which its columns, batches and tables consist."""
+    found = [*filter(None, [getattr(sys.modules.get("pyarrow"), "Array", None)])]
+    for kind in found:  # it grows
+        found += kind.__subclasses__()
+    return found
+
+
+def reduce_arrow(array: Any) -> object:  # noqa: ANN401 - of pyarrow
+    """Reduce a slice of Arrow data without the rest of its table, which pyarrow would add."""
+    arrow = sys.modules["pyarrow"]
+    with contextlib.suppress(
+        arrow.ArrowException
+    ):  # some types have no size, or cannot be joined
+        if array.get_total_buffer_size() > 2 * array.nbytes + _SLACK_BYTES:
+            array = arrow.concat_arrays([array])
+    return array.__reduce_ex__(5)

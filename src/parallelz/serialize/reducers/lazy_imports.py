@@ -9,7 +9,7 @@ import types
 from collections.abc import Iterable, Set
 from typing import Any
 
-from parallelz.system.imports.placeholders import LAZY_IMPORTS
+from parallelz.system.imports.places import LAZY_IMPORTS
 from parallelz.system.imports.snapshots import own_names
 from parallelz.system.signals.signal_errors import pass_on_signal_error
 

@@ -1,14 +1,19 @@
-"""Tells whether another thread is computing on the pool of OpenBLAS; only for Linux.
+"""Ends idle thread pools of libraries before a fork, and finds a busy one; only for Linux.
 
-Each fork ends that pool. In the middle of a product, either the fork or that thread then hangs.
+Each fork ends OpenBLAS's pool. In the middle of a product, the fork or that thread then hangs.
 OpenBLAS does not say whether it has work. But its threads spin briefly after each job, and then
 sleep until the next one. So this watches them, if another thread of Python is busy at all.
 """
 
 from __future__ import annotations
 
+import contextlib
+import os
+import sys
 import time
+from collections.abc import Iterable
 from pathlib import Path
+from traceback import walk_stack
 
 from parallelz.system.machine.libraries import has_pools
 from parallelz.system.processes.native_threads import (
@@ -18,6 +23,29 @@ from parallelz.system.processes.native_threads import (
     native_threads,
     other_python_threads,
 )
+from parallelz.system.python.named_classes import imported
+
+_OMP_PAUSE_SOFT = 1
+_HIGHS = ("scipy.optimize._highspy._core._Highs", "highspy.Highs")
+
+
+def end_idle_threads(libraries: Iterable[str]) -> None:
+    """End the idle threads of GNU OpenMP and HiGHS, so that forking is safe.
+
+    `libraries` are the paths of the shared libraries in this process.
+    """
+    import ctypes  # slow
+
+    for path in libraries:  # each wheel brings its own copy
+        if sys.platform == "linux" and os.path.basename(path).startswith("libgomp"):
+            with contextlib.suppress(OSError, AttributeError):  # deleted, or older than GCC 9
+                ctypes.CDLL(path, os.RTLD_NOLOAD).omp_pause_resource_all(_OMP_PAUSE_SOFT)
+    callers = (frame.f_globals.get("__package__") for frame, _ in walk_stack(sys._getframe()))
+    if "highspy" not in callers:  # in a callback, the solver still needs its threads
+        for highs in imported(*_HIGHS):
+            if reset := getattr(highs, "resetGlobalScheduler", None):
+                reset(True)  # noqa: FBT003 - wait for their end; it takes no keywords
+
 
 WATCH_S = 0.3  # the pool spins for about 0.1 s
 BUSY_SHARE = 0.02  # of a core; heartbeats and the threads of a kernel take far less
