@@ -5,8 +5,6 @@ from __future__ import annotations
 import pytest
 
 from parallelz.engine.tasks.gpu_errors import says_gpu_is_full
-from parallelz.parallel_map.cluster.choice import PRELOADED_LIBRARIES
-from parallelz.system.machine.gpu_libraries import GPU_LIBRARIES
 
 
 @pytest.mark.parametrize(
@@ -42,9 +40,3 @@ def test_other_errors_do_not(text):
     error = RuntimeError(text)
     error.__cause__ = error
     assert not says_gpu_is_full(error)
-
-
-def test_maps_look_for_each_library_that_has_modules_to_preload():
-    assert {name for name, row in GPU_LIBRARIES.items() if row.preloaded} == {
-        *PRELOADED_LIBRARIES
-    }

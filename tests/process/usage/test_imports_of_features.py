@@ -206,6 +206,7 @@ path = os.path.join(os.environ["IPYTHONDIR"], "late")
 sys.addaudithook(note)
 rows = [{"x": 1}, {"x": 0}, {"x": 2}]
 parallelz.map(functools.partial(scaled, [1]), rows, n=2, return_exceptions=True)
+parallelz.map(functools.partial(max, [*range(400_000)], key=len), [[1], [2]], n=1)
 parallelz.map(fit, items, n=2, chunksize=2, seed=1)
 [*parallelz.imap(functools.partial(scaled, [1]), iter(rows), n=2, return_exceptions=True)]
 parallelz.map(__import__, ["colorsys"], return_exceptions=True)

@@ -33,6 +33,16 @@ def table():
     return pd.DataFrame({"shop": [*"aabb"], "day": days, "sold": np.arange(4.0)})
 
 
+class Spectrum(np.ndarray):
+    def __reduce__(self):
+        return super().__reduce__()
+
+
+class Tags(set):
+    def __reduce__(self):
+        return Tags, ([*self],)
+
+
 class Lazy:
     @cached_property
     def total(self):
@@ -58,6 +68,8 @@ def test_reading_is_no_change(make, task):
         (graph, lambda k: nx.set_node_attributes(k, 1, "mark")),
         (table, lambda k: k.replace(2.0, 5.0, inplace=True)),
         (Lazy, lambda k: setattr(k, "limit", 1)),
+        (lambda: np.zeros(3).view(Spectrum), lambda k: k.fill(1)),
+        (Tags, lambda k: k.add(1)),
         (lambda: defaultdict(int), lambda k: k["new"]),
         (lambda: np.zeros((500, 500)), lambda k: np.fill_diagonal(k, 1)),
         (lambda: iter([1, 2]), next),
