@@ -19,6 +19,7 @@ from parallelz.system.machine.libraries import has_pools
 from parallelz.system.processes.native_threads import (
     Activity,
     activity_of,
+    code_of_threads,
     is_parked,
     native_threads,
     other_python_threads,
@@ -67,18 +68,33 @@ def is_pool_in_use() -> bool:
     # A loop of maps must not wait for the same threads again and again.
     are_known, has_slept, awake_count = _acquitted.keys() >= {*busy}, False, 0
     give_up_s = time.monotonic() + WATCH_S
+    unknown, has_woken = {*pool}, False
     while time.monotonic() < give_up_s and not (has_slept and are_known):
+        if foreign := _of_other_libraries(unknown):  # such as those of Arrow
+            pool, awake_count, has_woken = pool - foreign, 0, False
         is_awake = any(activity_of(each).is_running for each in pool)
         awake_count = awake_count + 1 if is_awake else 0
         has_slept = has_slept or not is_awake
-        if has_slept and awake_count >= _SPIN_COUNT:
-            return True
+        has_woken = has_woken or (has_slept and awake_count >= _SPIN_COUNT)
+        if has_woken and not unknown:
+            break
         time.sleep(_POLL_PERIOD_S)
+    if has_woken:
+        return True
     if has_slept:
         living = [each for each in others if each in busy or each in _acquitted]
         _acquitted.clear()
         _acquitted.update((each, activity_of(each)) for each in living)
     return not has_slept
+
+
+def _of_other_libraries(unknown: set[Path]) -> set[Path]:
+    """Take the threads that sleep out of `unknown`; return those that are not OpenBLAS's."""
+    asleep = [each for each in unknown if not activity_of(each).is_running]
+    stacks = dict(code_of_threads(asleep, 0)) if asleep else {}  # without those that ended
+    read = {each: paths for each in asleep if (paths := stacks.get(each, "")) is not None}
+    unknown -= read.keys()
+    return {each for each, paths in read.items() if "openblas" not in paths}
 
 
 def _is_busy(thread: Path) -> bool:
