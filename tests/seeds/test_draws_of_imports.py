@@ -41,3 +41,24 @@ def test_a_program_without_modules_and_gpu_libraries_imports_no_code_for_them(tm
     script = "import sys\nparallelz.map(abs, [1, 2], progress=False)\nprint(*sys.modules)"
     unused = {"parallelz.system.imports.draws", "parallelz.system.python.gpu_settings"}
     assert unused.isdisjoint(strict_output_of(tmp_path, script).split())
+
+
+def test_a_seeded_task_that_reloads_a_module_gets_new_numbers(tmp_path):
+    script = """
+        import importlib, inner
+        def replicate(_):
+            return importlib.reload(inner).W
+        for context in None, "spawn":
+            assert len({*parallelz.map(replicate, range(4), n=1, seed=1, context=context)}) == 4
+    """
+    strict_output_of(tmp_path, script, inner=MODULES["inner"])
+
+
+def test_a_seed_reaches_the_importer_if_only_tasks_import_both(tmp_path):
+    script = """
+        def look(_):
+            import reservoir
+            return reservoir.W[0]
+        assert parallelz.map(look, [0], progress=False) == [look(0)]
+    """
+    strict_output_of(tmp_path, script, **MODULES)
