@@ -28,7 +28,15 @@ from parallelz.system.python import internals
 
 HOME = Path(internals.__file__)
 PRIVATE = re.compile(r"_[a-zA-Z]\w*")
-DOCUMENTED = {"_getframe", "_current_frames", "_is_gil_enabled", "_exit", "_thread", "_value_"}
+DOCUMENTED = {
+    "_getframe",
+    "_current_frames",
+    "_is_gil_enabled",
+    "_exit",
+    "_thread",
+    "_value_",
+    "_xoptions",
+}
 ALLOWED = {*DOCUMENTED, "_winapi"}
 OWNERS = {*sys.stdlib_module_names, "cloudpickle"}
 
