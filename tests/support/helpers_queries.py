@@ -97,7 +97,7 @@ def _ends(draw: st.DrawFn) -> Record:
         draw(TIMES),
         data,
         len(frames),
-        draw(st.none() | st.builds(ErrorInfo, TEXTS, TEXTS)),
+        draw(st.none() | st.tuples(TEXTS, TEXTS).map(lambda k: ErrorInfo(*k))),
         draw(st.none() | st.builds(Outputs, TEXTS, TEXTS)),
         draw(st.integers(0, 3)),
     )

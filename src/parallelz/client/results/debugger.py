@@ -348,7 +348,8 @@ def _completing(connection: Connection, debugged: Debugged) -> Iterator[None]:
 
     before = readline.get_completer()
     readline.set_completer(complete)
-    readline.parse_and_bind("tab: complete")
+    is_editline = readline.backend == "editline"  # as in the Pythons of macOS and conda
+    readline.parse_and_bind("bind ^I rl_complete" if is_editline else "tab: complete")
     try:
         yield
     finally:

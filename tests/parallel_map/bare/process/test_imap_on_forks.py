@@ -3,6 +3,7 @@
 import atexit
 import contextlib
 import dataclasses
+import gc
 import os
 import signal
 import sys
@@ -253,6 +254,7 @@ def test_ctrl_c_at_the_start_of_an_imap_leaves_no_worker(skipped_count):
                     raise KeyboardInterrupt
             return trace
 
+        gc.collect()  # or the `__del__` of earlier results might add its lines
         lines.clear()
         tracer = sys.gettrace()
         sys.settrace(trace)
