@@ -37,9 +37,9 @@ def test_a_seed_reaches_cupy_and_is_undone(generator, monkeypatch):
 def test_a_seed_of_cupy_reaches_later_imports_but_no_task(generator, monkeypatch):
     monkeypatch.setattr(randomness, "_cupy_of_imports", [{}])
     drawn = []
-    randomness._execute(lambda _: generator().seed(3), ModuleType("config"))
+    randomness._execute(lambda _: generator().seed(3), {}, ModuleType("config"))
     of_task = generator().random()
-    randomness._execute(lambda _: drawn.append(generator().random()), ModuleType("net"))
+    randomness._execute(lambda _: drawn.append(generator().random()), {}, ModuleType("net"))
     assert drawn == [random.Random(3).random()] != [of_task]
 
 
