@@ -6,7 +6,7 @@ A guess can be wrong, so no result depends on one. The checks only read, and yie
 warnings. They run after a call is pickled, or while bare forks already compute. If a check
 fails, the call goes on (`failsafe`).
 
-`linter` is the entry point. One check can only run inside a task, so workers install
-`unseeded`. `lint-imports` keeps all other modules private, and forbids `serialize` to import
-any of them.
+`linter` is the entry point. Some checks can only run beside a task, so workers use `unseeded`
+and `shared_state`. `lint-imports` keeps all other modules private, and forbids `serialize` to
+import any of them.
 """

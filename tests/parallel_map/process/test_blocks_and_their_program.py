@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from helpers_projects import output_of
 
 import parallelz
 
@@ -64,3 +65,39 @@ def test_prints_of_failed_attempts_arrive(capsys) -> None:
     for run, star in (parallelz.map, "Vega"), (parallelz.imap, "Deneb"):
         assert [*run(fit, [star], retries=2, progress=False)] == [star]
         assert capsys.readouterr().out == f"{star} failed 0\n{star} failed 1\n"
+
+
+CLEARED_MEMOS = """
+import functools, pathlib, parallelz, lab
+
+@functools.cache
+def load():
+    return lab.read()
+
+class Model:
+    @staticmethod
+    @functools.lru_cache
+    def load():
+        return lab.read()
+
+    def look(self):
+        return load() + lab.load() + self.load()
+
+with parallelz.using(n=1):
+    for version, cleared in enumerate([None, None, load, lab.load, Model.load, load]):
+        pathlib.Path("data").write_text(str(version))
+        cleared and cleared.cache_clear()
+        print(*parallelz.map(Model.look, [Model()], progress=False))
+"""
+
+
+@pytest.mark.slow
+def test_workers_clear_the_memos_that_the_program_clears_and_no_others(tmp_path) -> None:
+    lab = """
+        import functools, pathlib
+        def read(): return pathlib.Path("data").read_text()
+        @functools.cache
+        def load(): return read()
+    """
+    said = output_of(tmp_path, CLEARED_MEMOS, lab=lab)
+    assert said.split() == ["000", "000", "200", "230", "234", "534"]

@@ -4,17 +4,25 @@ The objects that ``lru_cache``, ``cache`` and ``singledispatch`` return have par
 be pickled. So they are created again on the receiving side, with an empty cache. The decorated
 function may call itself through the decorator, so the outer object is created first and filled
 afterwards.
+
+Engines keep such a cache from map to map, so they follow the program's ``cache_clear()``.
 """
 
 from __future__ import annotations
 
 import functools
+import os
 import pickle
-from collections.abc import Callable, Mapping
+import sys
+from collections.abc import Callable, Iterable, Mapping
 from types import FunctionType
 from typing import Any
 
 import cloudpickle
+
+from parallelz.errors import PACKAGE_DIR
+from parallelz.system.imports import snapshots
+from parallelz.system.memory.heap import tracked_instances
 
 CACHED = type(functools.lru_cache(lambda: None))
 """The type of objects that `functools.lru_cache` and `functools.cache` return."""
@@ -57,7 +65,51 @@ def sent_attributes_of(function: Callable[..., object]) -> dict[str, object]:
     Those that the decorator creates itself, such as ``__wrapped__`` and ``registry``, are left
     out, because the receiver applies the decorator again.
     """
-    return {name: each for name, each in vars(function).items() if name not in _MADE_ANEW}
+    return {
+        name: each
+        for name, each in vars(function).items()
+        if name not in _MADE_ANEW and not _is_noting(each)
+    }
+
+
+clears: dict[str, bytes] = {}
+"""A random mark for the program's latest ``cache_clear()`` of each memo, by its name."""
+
+_followed: dict[str, bytes] = {}  # on an engine
+
+
+def note_clears(memos: Iterable[Any]) -> None:
+    """From now on, record in `clears` when the user clears one of these `CACHED` functions.
+
+    The call leaves no other trace, because only the engines' caches may be filled.
+    """
+    for memo in memos:
+        vars(memo).setdefault("cache_clear", functools.partial(_clear_and_note, memo))
+
+
+def _is_noting(value: object) -> bool:
+    return type(value) is functools.partial and value.func is _clear_and_note
+
+
+def _clear_and_note(memo: Any) -> None:  # noqa: ANN401 - `CACHED`
+    CACHED.cache_clear(memo)
+    if not sys._getframe(1).f_code.co_filename.startswith(PACKAGE_DIR):
+        clears[_name_of(memo)] = os.urandom(8)
+
+
+def follow_clears(marks: Mapping[str, bytes]) -> None:
+    """Empty this engine's memos whose marks in the program's `clears` are new."""
+    if names := {name for name, _ in marks.items() - _followed.items()}:
+        # Each pickle may have brought its own copy. A preloaded module's memos are frozen.
+        of_modules = [each.value for each in [*snapshots.nodes.values()]]
+        for memo in (*tracked_instances([CACHED]), *of_modules):
+            if type(memo) is CACHED and _name_of(memo) in names:
+                memo.cache_clear()
+        _followed.update(marks)
+
+
+def _name_of(memo: object) -> str:
+    return f"{vars(memo).get('__module__')}:{vars(memo).get('__qualname__')}"
 
 
 def _cache(function: Callable[..., object], parameters: Mapping[str, Any]) -> object:
