@@ -102,7 +102,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("options", [""])
+@pytest.mark.parametrize("options", ["", "retries=1", "context='spawn'"])
 def test_one_archive_of_several_workers_gets_a_warning(tmp_path, options):
     said = run_project(tmp_path, ONE_ARCHIVE % options).stderr
     assert said.count("several workers have kept the file") == 1, said
