@@ -80,3 +80,19 @@ def test_a_time_limit_is_named_instead_of_its_interrupt(rc):
     with pytest.raises(TaskTimeout):
         result.get()
     assert "failed with TaskTimeout: it ran longer than max_runtime" in rc.why(result)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("retries", [0, 1])
+def test_a_time_limit_shows_where_the_item_hung(rc, retries):
+    def search_threshold(name):
+        time.sleep(600)
+
+    view = rc.load_balanced_view().with_flags(retries=retries, max_runtime=0.5)
+    with pytest.raises(TaskTimeout) as caught:
+        view.map_sync(search_threshold, ["blank.tif"])
+    text = "\n".join(caught.value.__notes__)
+    assert text.count("in search_threshold") == 1
+    assert "'blank.tif'" in text
+    assert "KeyboardInterrupt" not in text
+    assert "on_task_signal" not in text
