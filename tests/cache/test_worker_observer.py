@@ -18,6 +18,7 @@ from typing import Any
 
 import pytest
 
+from parallelz.cache.watching import observing
 from parallelz.cache.watching.observing import STOPPED_TEXT
 from parallelz.cache.watching.worker_observer import WorkerObserver
 from parallelz.serialize.fingerprints.agreement import (
@@ -27,7 +28,7 @@ from parallelz.serialize.fingerprints.agreement import (
     Reported,
     report_in,
 )
-from parallelz.serialize.fingerprints.uses import CONTENT, SIZE
+from parallelz.serialize.fingerprints.uses import CONTENT, SIZE, Surroundings
 
 Observe = Callable[..., WorkerObserver]
 _digests = (b"%d" % number for number in itertools.count())
@@ -200,3 +201,98 @@ def test_hooks_stay_until_the_last_task_has_ended(observer_of: Observe) -> None:
 
     assert (SIZE, "b.txt") in report_of(after_quiet_tasks(observer, task)()).uses
     assert os.stat is original
+
+
+def holds(report: Report) -> bool:
+    here = Surroundings(os.getcwd())
+    return all(itertools.starmap(here.has, report.uses.items()))
+
+
+def test_a_look_at_a_small_file_depends_on_its_content_only(observer_of: Observe) -> None:
+    report = report_of(after_quiet_tasks(observer_of(), lambda: os.path.isfile("a.txt"))())
+    # As `CONTENT`, it would stand for a folder in which compiled code may read other files.
+    assert [*report.uses] == [(SIZE, "a.txt")]
+    os.utime("a.txt", (1, 1))
+    assert holds(report)
+    Path("a.txt").write_text("9")
+    assert not holds(report)
+
+
+@pytest.mark.parametrize("is_opened", [False, True])
+def test_a_look_at_a_large_file_depends_on_its_time(
+    observer_of: Observe, is_opened: bool
+) -> None:
+    Path("a.txt").write_bytes(bytes(2**20))
+
+    def task() -> bool:
+        return os.path.isfile("a.txt") and is_opened and bool(Path("a.txt").read_bytes())
+
+    report = report_of(after_quiet_tasks(observer_of(), task)())
+    assert report.uses[SIZE, "a.txt"][1] == b""
+    assert holds(report)
+    os.utime("a.txt", (1, 1))
+    assert holds(report) == is_opened
+
+
+@pytest.mark.parametrize(
+    "names", [os.listdir, lambda: Path().glob("*.txt"), lambda: Path().rglob("*.txt")]
+)
+def test_a_walk_that_tests_names_depends_on_no_content(
+    observer_of: Observe, names: Callable[[], Any]
+) -> None:
+    walk = after_quiet_tasks(observer_of(), lambda: sum(map(os.path.isfile, names())))
+    report = report_of(walk())
+    Path("a.txt").write_text("9")
+    assert (SIZE, "a.txt") in report.uses
+    assert holds(report)
+
+
+@pytest.mark.parametrize("is_seen", [False, True])
+def test_a_task_may_replace_an_output_after_a_look(observer_of: Observe, is_seen: bool) -> None:
+    def task() -> None:
+        if os.path.exists("a.txt"):
+            Path("a.txt").write_text("9") if is_seen else file.write(b"9")
+
+    with open("a.txt", "r+b", buffering=0) as file:
+        report = report_of(after_quiet_tasks(observer_of(), task)())
+    assert not report.objection
+    assert holds(report)
+
+
+def stations_of(count: int) -> list[Any]:
+    source = """if True:
+        class Station:
+            def __init__(self, name): self.name = name
+            @functools.cached_property
+            def rate(self): return Path(self.name).read_text()
+    """
+    names: dict[str, Any] = {"__name__": "__main__", "functools": functools, "Path": Path}
+    exec(source, names)
+    for k in range(count):
+        Path(f"{k}.txt").write_text("1")
+    return [names["Station"](f"{k}.txt") for k in range(count)]
+
+
+def test_a_property_that_an_earlier_map_has_filled_follows_its_file(
+    observer_of: Observe,
+) -> None:
+    stations = stations_of(1)
+    for text in "119":
+        Path("0.txt").write_text(text)
+        observer = observer_of(stations=stations)
+        result = observer.wrap(lambda: stations[0].rate, lambda: 0)()
+        observer.leave()
+        assert pickle.loads(pickle.dumps(result)) == text
+        assert [*report_of(result).uses] == [(CONTENT, "0.txt")]
+
+
+def test_properties_of_many_files_are_cleared_unless_they_were_assigned(
+    observer_of: Observe, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(observing, "REMEMBERED_MAX", 2)
+    stations = stations_of(6)
+    rate = observer_of(stations=stations).wrap(lambda k: stations[k].rate, lambda: 0)
+    rate(0)
+    stations[0].rate = "corrected"
+    assert [len(report_of(rate(k)).uses) for k in range(1, 6)] == [2, 3, 1, 2, 3]
+    assert [vars(each).get("rate") for each in stations[:3]] == ["corrected", None, None]

@@ -68,7 +68,7 @@ def c_library_reads_file_with_old_time(found: Difference) -> bool:
 def late_method_keeps_computed_file(found: Difference) -> bool:
     has_computed_name = found.term.is_in_files and found.term.spelling != "whole"
     return has_computed_name and any(
-        link.kind in ("cached method", "cached_property")
+        link.kind in ("cached method", "cached_property", "cached_property in a dict")
         and link.home != "script"
         and _is_imported_late(link.home, found.steps[-1])
         for link in found.term.links
@@ -92,8 +92,7 @@ def enum_has_old_variable(found: Difference) -> bool:
 
 def keeps_computed_file_in_dict(found: Difference) -> bool:
     has_computed_name = found.term.is_in_files and found.term.spelling != "whole"
-    in_dict = {"None in a dict", "cached_property in a dict"}
-    return has_computed_name and bool(found.term.kinds & in_dict)
+    return has_computed_name and "None in a dict" in found.term.kinds
 
 
 def program_has_filled_own_memo(found: Difference) -> bool:

@@ -238,6 +238,20 @@ class Surroundings:
         digest = _digest((each, state[1] or state[0]) for each, state in states)
         return stamp, digest if self.stamp(use) == stamp else b""
 
+    def state_after_look(self, name: str) -> State:
+        """Return a state for the role `SIZE` that also ends when the file's content changes.
+
+        Compiled code may read a file that Python has only looked at. That is not certain enough
+        to hash a large file, so its time stands for its content.
+        """
+        status = self.status(name)
+        if status is None or not stat.S_ISREG(status.st_mode) or not status.st_size:
+            return self.state((SIZE, name))
+        if status.st_size < _QUICK_BYTES and (found := self._read(name)) is not None:
+            return b"%d %b" % (status.st_size, found[0]), found[1]
+        wait_for_tick(status.st_mtime_ns)
+        return _size_and_time(status), b""
+
     def has(self, use: Use, state: State) -> bool:
         """Return whether a file, folder or environment variable still has a recorded state.
 
@@ -246,6 +260,10 @@ class Surroundings:
         (role, name), (stamp, digest) = use, state
         if role == LOG and stamp[:1].isdigit():
             return self._tail(name, int(stamp.partition(b" ")[0])) == stamp
+        if role == SIZE and only_size(state) != state:
+            if digest:
+                return self.has((CONTENT, name), (stamp.partition(b" ")[2], digest))
+            return (status := self.status(name)) is not None and _size_and_time(status) == stamp
         if role == CONTENT and (now := self._read(name, state)) is not None:
             return bool((stamp and now[0] == stamp) or (digest and now[1] == digest))
         if role == TREE and self.additions(use, state) is not None:
@@ -366,6 +384,15 @@ class Surroundings:
 def without_additions(state: State, last_change_ns: int) -> State:
     """Return a folder's state in a form that still holds after files have been added."""
     return b"until %d %b" % (last_change_ns, state[0]), state[1]
+
+
+def only_size(state: State) -> State:
+    """Return a state of the role `SIZE` without what `state_after_look` has added."""
+    return state[0].partition(b" ")[0], b""
+
+
+def _size_and_time(status: os.stat_result) -> bytes:
+    return b"%d %d" % (status.st_size, status.st_mtime_ns)
 
 
 def working_directory() -> str:

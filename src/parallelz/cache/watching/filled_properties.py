@@ -1,0 +1,172 @@
+"""Remembers which files went into the `cached_property` of an object inside a container.
+
+Only the first use of ``stations[k].rate`` reads its file, and later ones cause no event. So the
+file counts for each later task that can reach the object, through its function or its item.
+An object that a task has made for itself concerns no other task.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import gc
+import itertools
+import weakref
+from collections import deque
+from collections.abc import Callable, Container, Iterable
+from functools import partial
+from types import MethodType, SimpleNamespace
+from typing import Any
+
+from parallelz.cache.watching.file_events import Files
+from parallelz.serialize.fingerprints.uses import State, Surroundings, Use
+from parallelz.serialize.modules.user_modules import is_own
+from parallelz.serialize.reducers.decorated import CACHED
+
+SEARCHED_MAX = 1_000_000  # objects behind a function's variables, which are searched once
+SEARCHED_AGAIN_MAX = 10_000  # objects in an item or a memo, which are searched for each task
+
+_HOLDERS = (dict, list, tuple, set, frozenset, deque, SimpleNamespace, partial, MethodType)
+
+
+@dataclasses.dataclass
+class _Filled:
+    """The properties of one object that have read files."""
+
+    owner: Callable[[], object]  # a weak reference, if the object allows one
+    files: dict[Use, State] = dataclasses.field(default_factory=dict)
+    value_ids: dict[str, int] = dataclasses.field(default_factory=dict)  # by their names
+
+    def is_empty(self) -> bool:
+        return self.value_ids.keys().isdisjoint(getattr(self.owner(), "__dict__", ()))
+
+    def clear(self) -> None:
+        """Let the properties read again, except those to which a value was assigned since."""
+        attributes = getattr(self.owner(), "__dict__", {})
+        for name, value_id in self.value_ids.items():
+            if id(attributes.get(name)) == value_id:
+                attributes.pop(name, None)
+
+
+_of_worker: dict[int, _Filled] = {}
+
+
+class FilledProperties:
+    """The files behind the properties that the tasks of one function may find filled.
+
+    Parameters
+    ----------
+    parts
+        Yields the data behind the function's variables; see `parts_behind`.
+    memories
+        The labels of those parts that tasks may fill.
+    is_worker
+        A worker's objects may outlast a map. The program's are in the next map's key.
+
+    Attributes
+    ----------
+    function
+        What tasks call, which may hold data itself, as a bound method does.
+    """
+
+    def __init__(
+        self,
+        parts: Callable[[], Iterable[tuple[str, str, object]]],
+        memories: Container[str],
+        *,
+        is_worker: bool,
+    ) -> None:
+        self.function: object = None
+        self._parts, self._memories = parts, memories
+        self._filled = _of_worker if is_worker else {}  # by the ids of their objects
+        self._shared: dict[int, _Filled] = {}  # those that the function itself reaches
+        self._reached: dict[int, object] | None = None
+
+    def __bool__(self) -> bool:
+        return bool(self._filled)
+
+    def forget_outdated(self, here: Surroundings, count_max: int) -> dict[Use, State]:
+        """Clear the function's properties if their files have changed, or are too many.
+
+        Call this before a task. Return the files that no longer count for later tasks.
+        """
+        if self._filled and self._reached is None:
+            self._share([*self._filled])
+        files = self.files_behind(())
+        # One property may have used another, so they are forgotten only together.
+        if (
+            len(files) <= count_max
+            and not all(each.is_empty() for each in self._shared.values())
+            and all(itertools.starmap(here.has, files.items()))
+        ):
+            return {}
+        for key, each in self._shared.items():
+            each.clear()
+            self._filled.pop(key, None)
+        self._shared.clear()
+        return files
+
+    def note(self, record: Files, followed: Iterable[tuple[int, str]]) -> None:
+        """Note the properties that a task has filled so far.
+
+        `followed` has the id of the ``__dict__`` and the name of those that need no note.
+        """
+        if not (properties := record.properties.copy()):  # other threads may add to it
+            return
+        skipped = {*followed}
+        for (key, name), (owner, uses) in properties.items():
+            if (id(vars(owner)), name) not in skipped:
+                filled = self._filled.get(key) or self._add(owner)
+                filled.value_ids[name] = id(vars(owner).get(name))
+                read = (use for use in uses.copy() if use[1] not in record.written)
+                filled.files |= {use: record.before[use] for use in read}
+        self._share([key for key, _ in properties])
+
+    def files_behind(self, arguments: Iterable[object]) -> dict[Use, State]:
+        """Return the files on which a task with these arguments may depend."""
+        found = [*self._shared.values()]
+        if self._filled:
+            found += filter(None, map(self._filled.get, _own_in(arguments, SEARCHED_AGAIN_MAX)))
+        return {use: state for each in found for use, state in each.files.items()}
+
+    def _add(self, owner: object) -> _Filled:
+        key, filled = id(owner), self._filled
+        try:
+            new = _Filled(weakref.ref(owner, lambda _: filled.pop(key, None)))
+        except TypeError:  # as for a subclass of tuple
+            new = _Filled(lambda: owner)
+        filled[key] = new
+        return new
+
+    def _share(self, keys: list[int]) -> None:
+        if self._reached is None:
+            values = [self.function, *(value for _, _, value in self._parts())]
+            self._reached = _own_in(values, SEARCHED_MAX)
+        kept: Container[int] = ()
+        if any(key not in self._reached for key in keys):  # a task may have added it to a memo
+            memos = (value for label, _, value in self._parts() if label in self._memories)
+            kept = _own_in(memos, SEARCHED_AGAIN_MAX)
+        for key in keys:
+            if (key in self._reached or key in kept) and (filled := self._filled.get(key)):
+                self._shared[key] = filled
+
+
+def _own_in(values: Iterable[object], count_max: int) -> dict[int, object]:
+    """Return the objects of the user's classes among and inside `values`, by their ids."""
+    waiting: list[Any] = [*values]
+    seen, found, own_kinds = set(), {}, dict[type, bool]()
+    for value in waiting:  # it grows meanwhile
+        if id(value) in seen:
+            continue
+        seen.add(id(value))
+        if (kind := type(value)) not in own_kinds:
+            own_kinds[kind] = is_own(kind.__module__) and not issubclass(kind, type)
+        if own_kinds[kind]:
+            found[id(value)] = value
+        if own_kinds[kind] or kind is CACHED or issubclass(kind, _HOLDERS):
+            inner = filter(_may_hold, gc.get_referents(value))
+            waiting += itertools.islice(inner, max(count_max - len(waiting), 0))
+    return found
+
+
+def _may_hold(value: object) -> bool:
+    return type(value) not in (int, float, str)

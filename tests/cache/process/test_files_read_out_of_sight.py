@@ -1,0 +1,173 @@
+"""Files that a task uses without an `open` of its own outdate its result, and no others do."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import os
+import re
+import textwrap
+from pathlib import Path
+
+import pytest
+from helpers_projects import strict_output_of
+from helpers_skips import needs
+
+import parallelz
+
+pytestmark = [pytest.mark.process, pytest.mark.usefixtures("no_cluster")]
+
+STATION = """
+import functools
+class Station:
+    def __init__(self, k): self.k, self.me = k, self
+    @functools.cached_property
+    def rate(self):
+        with open(f"rate_{self.k}.txt") as file: return file.read()
+"""
+
+
+@pytest.fixture(params=[{}, {"context": "threads"}], ids=["processes", "threads"])
+def run(request, tmp_path, monkeypatch):
+    """Map the `f` of a script over its `items`; return the values and the count of hits."""
+    monkeypatch.chdir(tmp_path)
+
+    def run(source):
+        names = {"__name__": "__main__"}
+        exec(compile(textwrap.dedent(source), "script.py", "exec", dont_inherit=True), names)
+        with contextlib.redirect_stderr(io.StringIO()) as said:
+            values = parallelz.map(
+                names["f"], names["items"], n=1, cache="cache", progress=False, **request.param
+            )
+        found = re.search(r"Found (\d+) of", said.getvalue())
+        return values, int(found[1]) if found else 0
+
+    return run
+
+
+def write(text, *numbers):
+    for k in numbers:
+        Path(f"rate_{k}.txt").write_text(text)
+        os.utime(f"rate_{k}.txt", (10**9, 10**9))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["f'rate_{k}.txt'", "sorted(glob.glob('rate_?.tx?'))[k]"])
+def test_a_file_that_compiled_code_reads_after_a_look_counts(run, name):
+    pytest.importorskip("pyarrow")
+    script = f"""
+        import glob, pyarrow
+        f, items = lambda k: pyarrow.OSFile({name}).read(), [0, 1]
+    """
+    write("1", 0, 1)
+    assert [run(script)[1] for _ in range(2)] == [0, 2]
+    write("9", 0)
+    assert run(script)[0] == [b"9", b"1"]
+
+
+HOLDERS = {
+    "global": """
+        kept = {'a': [Station(0), Station(1)]}
+        f, items = lambda k: kept['a'][k % 2].rate, range(6)""",
+    "factory": """
+        station = functools.cache(lambda k: Station(k))
+        f, items = lambda k: station(k % 2).rate, range(6)""",
+    "method": """
+        class Net:
+            def __init__(self): self.all = Station(0), Station(1)
+            def rate(self, k): return self.all[k % 2].rate
+        f, items = Net().rate, range(6)""",
+    "several items": """
+        both = Station(0), Station(1)
+        f, items = lambda pair: pair[0].rate, [(both[k % 2], k) for k in range(6)]""",
+}
+fills_the_program_s_objects = pytest.mark.filterwarnings("ignore:tasks of .* change the")
+
+
+@pytest.mark.slow
+@fills_the_program_s_objects
+@pytest.mark.parametrize("holder", HOLDERS)
+def test_the_file_of_a_property_counts_for_all_who_may_use_it(run, holder):
+    script = STATION + textwrap.dedent(HOLDERS[holder])
+    write("1", 0, 1)
+    assert run(script) == (["1"] * 6, 0)
+    write("9", 0)
+    assert run(script)[0] == ["9", "1"] * 3
+
+
+@pytest.mark.slow
+@fills_the_program_s_objects
+@pytest.mark.parametrize(
+    "code",
+    [
+        "f, items = lambda station: station.rate, [*map(Station, range(4))]",
+        "f, items = lambda k: Station(k).rate, range(4)",
+        "f, items = lambda k: (made := Station(k)).rate and made, range(4)",
+    ],
+    ids=["item", "local", "result"],
+)
+def test_the_property_of_a_task_s_own_object_repeats_only_that_task(run, code):
+    write("1", *range(4))
+    run(STATION + code)
+    write("9", 0)
+    assert run(STATION + code)[1] == 3
+
+
+READER = """
+import os, time, parallelz
+{functions}
+def run(function, count, **options):
+    return parallelz.map(function, range(count), cache="cache", progress=False, **options)
+for options in {{}}, {{"context": "threads", "n": 1}}:
+    save(0, 1), save(1, 1)
+    first = run(load, 2, **options)
+    save(2, 1)
+    assert run(load, 3, **options)[:2] == first, "a new file has repeated other items"
+    save(0, 9)
+    assert [value for value, _ in run(load, 2, **options)] == [9, 1]
+    os.remove(name_of(2))
+    for _ in range(2):  # the second function replaces the outputs of the first
+        def output(k, mark=time.time_ns()): return save(k + 5, mark % 1000), time.time_ns()
+        first = run(output, 2, **options)
+        assert run(output, 3, **options)[:2] == first, "its outputs have repeated it"
+"""
+
+
+@pytest.mark.slow
+def test_files_with_formatted_names_in_a_query_of_duckdb_count(tmp_path):
+    needs("duckdb")
+    functions = """
+import duckdb
+def name_of(k): return "rain_" + str(k) + ".csv"
+def save(k, value): duckdb.connect().execute(f"copy (select {value} as mm) to 'rain_{k}.csv'")
+def load(k):
+    query = f"select mm from 'rain_{k:d}.csv'"
+    return duckdb.connect().execute(query).fetchone()[0], time.time_ns()
+"""
+    strict_output_of(tmp_path, READER.format(functions=functions))
+
+
+@pytest.mark.slow
+def test_files_of_safetensors_with_formatted_names_count(tmp_path):
+    needs("transformers")  # which requires it
+    functions = """
+import numpy as np
+from safetensors.numpy import load_file, save_file
+def name_of(k): return "w_" + str(k) + ".safetensors"
+def save(k, value): save_file({"w": np.array([value])}, f"w_{k}.safetensors")
+def load(k): return int(load_file(f"w_{k}.safetensors")["w"][0]), time.time_ns()
+"""
+    strict_output_of(tmp_path, READER.format(functions=functions))
+
+
+@pytest.mark.slow
+def test_a_whole_name_in_a_query_of_duckdb_counts(tmp_path):
+    needs("duckdb")
+    script = """
+        import duckdb, pathlib
+        def load(k): return duckdb.connect().execute("from 'rain.csv'").fetchone()[k]
+        for value in 1, 9:
+            pathlib.Path("rain.csv").write_text(f"mm\\n{value}\\n")
+            assert parallelz.map(load, [0], cache="cache", progress=False) == [value]
+    """
+    strict_output_of(tmp_path, script)
