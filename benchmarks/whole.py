@@ -133,10 +133,15 @@ def measure(
         return sample, output.read()
 
 
+def _results_in(printed: str) -> list[str]:
+    """Return a script's own lines. Ray warns on stdout if it has more workers than cores."""
+    return [line for line in printed.splitlines() if "(raylet)" not in line]
+
+
 def compare(script: Path, systems: Sequence[str], rounds: int, timeout_s: float) -> Row:
     """Run a script on the systems by turns. A system that fails gets no further round."""
     row = {system: Cell() for system in systems}
-    expected: str | None = None
+    expected: list[str] | None = None
     for _ in range(rounds):
         for system, cell in row.items():
             if cell.failure:
@@ -152,9 +157,11 @@ def compare(script: Path, systems: Sequence[str], rounds: int, timeout_s: float)
                 print(error.stderr, file=sys.stderr)
             else:
                 cell.samples.append(sample)
-                expected = printed if expected is None else expected
-                if printed != expected:
+                results = _results_in(printed)
+                expected = results if expected is None else expected
+                if results != expected:
                     cell.failure = "other results"
+                    print(f"{system} printed {results}, not {expected}", file=sys.stderr)
             outcome = cell.failure or f"{cell.samples[-1]['time_s']:.2f} s"
             print(f"{script.stem}, {system}: {outcome}", file=sys.stderr)
     return row

@@ -47,6 +47,16 @@ def test_a_script_that_fails_differs_or_hangs_gets_no_figure(tmp_path):
     assert slow == Cell([], "over 0.1 s")
 
 
+@needs_linux
+def test_warnings_of_ray_are_no_results(tmp_path, capsys):
+    warning = "\x1b[33m(raylet)\x1b[0m WARNING: 8 PYTHON worker processes have been started"
+    script = tmp_path / "job.py"
+    script.write_text("import sys; print(sys.argv[1])")
+    row = compare(script, ["2", f"{warning}\n2", f"{warning}\n3"], rounds=1, timeout_s=100)
+    assert [each.failure for each in row.values()] == ["", "", "other results"]
+    assert "printed ['3'], not ['2']" in capsys.readouterr().err
+
+
 def test_each_script_is_a_job():
     assert {path.stem for path in SCRIPTS_DIR.glob("*.py")} == {
         *JOBS,
