@@ -27,7 +27,7 @@ class FallbackNotice:
             self._told.add(occasion)
             write_news(
                 f"Workers are new processes{' now' if had_forks else ''}, because {why}."
-                " They lack most settings of libraries.\n"
+                " They get only common settings of libraries; see docs/code_and_modules.md.\n"
             )
 
 

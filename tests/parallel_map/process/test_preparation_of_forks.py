@@ -94,6 +94,7 @@ for context in ("spawn", None, None):
     print("mapped", file=__import__("sys").stderr)
 """)
     notice = (
-        f"Workers are new processes, because {reason}. They lack most settings of libraries."
+        f"Workers are new processes, because {reason}."
+        " They get only common settings of libraries; see docs/code_and_modules.md."
     )
     assert done.stderr.splitlines() == ["mapped", notice, "mapped", "mapped"]

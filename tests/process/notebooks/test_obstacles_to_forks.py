@@ -347,7 +347,7 @@ with warnings.catch_warnings(action="error"):
 """
     notice = (
         "Workers are new processes now, because the thread 'poller' runs in the kernel."
-        " They lack most settings of libraries."
+        " They get only common settings of libraries; see docs/code_and_modules.md."
     )
     for _ in range(2):
         assert own_kernel.run(cell).text.splitlines() == ["True", notice, "False", "False"]
