@@ -60,6 +60,15 @@ def environment(*, is_parallelz: bool) -> dict[str, str]:
     return variables if is_parallelz else variables | {"OMP_NUM_THREADS": "1"}
 
 
+def offline_ray(directory: str) -> dict[str, str]:
+    """Return variables with which Ray sends nothing; `directory` becomes its home.
+
+    Without that file, Ray asks the addresses of clouds where it runs, even with statistics off.
+    """
+    Path(directory, "ray_bootstrap_config.yaml").write_text("max_workers: 0\n")
+    return {"HOME": directory, "RAY_USAGE_STATS_ENABLED": "0"}
+
+
 def describe_machine() -> dict[str, object]:
     return {
         "cores": len(psutil.Process().cpu_affinity()) if _has_affinity() else os.cpu_count(),

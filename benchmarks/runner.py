@@ -59,7 +59,7 @@ def run_peer(peer: str, rows: Sequence[str], venvs: Path, *, quick: bool) -> Out
             "PYTHONPATH": str(ROOT),
             "PATH": f"{script_dir(venvs, peer)}{os.pathsep}{os.environ['PATH']}",
             "IPYTHONDIR": str(Path(directory, "ipython")),
-            "RAY_USAGE_STATS_ENABLED": "0",
+            **(machine.offline_ray(directory) if peer == "ray" else {}),
         }
         failure = _run(command, directory, environment, log)
         if failure:

@@ -18,7 +18,7 @@ from pathlib import Path
 import psutil
 
 from benchmarks.figures import show
-from benchmarks.machine import environment
+from benchmarks.machine import environment, offline_ray
 from benchmarks.parts import save
 from benchmarks.scripts.systems import SYSTEMS
 
@@ -108,6 +108,7 @@ def measure(
         tempfile.TemporaryFile("w+") as errors,
     ):
         env = environment(is_parallelz=is_parallelz) | {"IPYTHONDIR": directory}
+        env |= offline_ray(directory) if system == "Ray" else {}
         os.sync()  # so that no script waits for the writes of an earlier one
         memory_mb, history_mb, before = [_memory_mb()], 0.0, _counters()
         process = subprocess.Popen(
