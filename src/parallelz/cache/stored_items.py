@@ -12,7 +12,7 @@ from parallelz.cache.storage import CELLS, Shelf
 from parallelz.cache.versions import Version
 from parallelz.ids import digest_of
 from parallelz.serialize.fingerprints.calls import CallKeys
-from parallelz.serialize.functions.keywords import grids
+from parallelz.serialize.functions.keywords import Cells
 from parallelz.serialize.payload import SEEDED, Call
 
 TEXT_MAX = 200
@@ -22,8 +22,8 @@ _KEPT = frozenset([int, float, bool, type(None), datetime.date, datetime.datetim
 class Items:
     """Stores the items of a map, or the cells of a sweep, one record for each group of keys."""
 
-    def __init__(self, function: object, shelf: Shelf, name: str, keys: CallKeys) -> None:
-        self._grid, self._shelf, self._count = grids.get(id(function)), shelf, 0
+    def __init__(self, cells: Cells | None, shelf: Shelf, name: str, keys: CallKeys) -> None:
+        self._grid, self._shelf, self._count = cells, shelf, 0
         self._version = Version(name, keys.digest, keys.parts, keys.defaults)
 
     def note(self, calls: Sequence[Call], keys: Sequence[tuple[bytes, object]]) -> None:
