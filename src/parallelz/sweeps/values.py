@@ -9,6 +9,7 @@ from __future__ import annotations
 import datetime
 import enum
 import sys
+from collections.abc import Collection
 from pathlib import PurePath
 from types import ModuleType
 from typing import Any
@@ -16,6 +17,7 @@ from typing import Any
 from parallelz.structures.dicts import DICTS
 
 SIMPLE_TYPES = frozenset([type(None), bool, int, float, str])
+_DATA_MODULES = ("builtins", "datetime", "numpy", "pathlib")
 
 
 def without_numpy(value: Any) -> object:  # noqa: ANN401 - any object
@@ -28,6 +30,19 @@ def without_numpy(value: Any) -> object:  # noqa: ANN401 - any object
     numpy = sys.modules.get("numpy")
     is_scalar = numpy is not None and isinstance(value, numpy.generic)
     return value.item() if is_scalar and value.dtype.kind in "biufU" else value
+
+
+def may_have_own_code(values: Collection[Any]) -> bool:
+    """Return whether any of these values is or holds more than data."""
+    if SIMPLE_TYPES.issuperset(map(type, values)):
+        return False
+    for value in {id(each): each for each in values}.values():
+        if (kind := type(value)) in (tuple, list) or kind in DICTS:
+            if may_have_own_code(value.values() if kind in DICTS else value):
+                return True
+        elif callable(value) or kind.__module__.partition(".")[0] not in _DATA_MODULES:
+            return True
+    return False
 
 
 def shown_as(value: Any) -> object:  # noqa: ANN401 - any object
