@@ -5,14 +5,17 @@ from __future__ import annotations
 import json
 import os
 import pickle
+import platform
 
 import pytest
 
 import parallelz
 from parallelz import Cache
 from parallelz.cache import storage
+from parallelz.cache.edits import edit_text, edits_among, is_edit, python_of, word_for
 from parallelz.cache.storage import CacheAsOf, CacheEntry, Shelf
-from parallelz.cache.versions import Version, is_edit, word_for
+from parallelz.cache.takeover import link_logs, logs_to_take
+from parallelz.cache.versions import Version
 from parallelz.cli.ipclusterz import main
 
 KEYS = [bytes([number]) * 16 for number in range(4)]
@@ -40,7 +43,8 @@ def fill(cache, which, keys, value=b"result"):
 
 def accept(cache, before, now):
     shelf = cache._shelf("f", now.digest)
-    shelf.take_over(CacheAsOf(cache, before).earlier, now)
+    earlier = CacheAsOf(cache, before).earlier
+    link_logs(shelf, now, earlier, earlier.present_logs())
     return shelf
 
 
@@ -70,12 +74,40 @@ def cache(tmp_path):
         (version(1), version(1, {"the global variable 'x'": b"1"}), False),
         *(
             (version(1, {label: b"1"}), version(2, {label: b"2"}), False)
-            for label in ("the global variable 'x'", "the version of scipy", "the seed")
+            for label in ("the global variable 'x'", "the seed")
+        ),
+        (
+            version(1, {"the version of scipy": b"1"}),
+            version(1, {"the version of scipy": b"2"}),
+            True,
         ),
     ],
 )
-def test_only_code_may_differ_in_an_edit(before, now, is_wanted):
+def test_only_code_and_versions_may_differ_in_an_edit(before, now, is_wanted):
     assert is_edit(before, now) is is_wanted
+
+
+def under(python, number, more=()):
+    made = version(number, {"the version of Python": python.encode(), **dict(more)})
+    return made._replace(more={"made_with": {"Python": python}})
+
+
+def test_of_another_python_only_the_last_used_version_with_this_seed_is_offered():
+    now = under("3.15.1", 1, {"the global variable 'x'": b"1"})
+    seeded, patch = under("3.11.7", 2, {"the seed": b"1"}), under("3.15.0", 1)
+    last = under("3.11.7", 3, {"the global variable 'x'": b"2"})
+    assert [*edits_among([seeded, last, under("3.11.7", 4), patch], now)] == [last, patch]
+    assert edit_text(last, now) == (
+        "Python is 3.15.1, not 3.11.7, so edits of your code cannot be seen,"
+        " the global variable 'x' has changed"
+    )
+    assert edit_text(patch, now).startswith("Python is 3.15.1, not 3.15.0, the global")
+
+
+def test_python_is_known_from_its_digest_alone(cache):
+    parallelz.map(abs, [1], cache=cache, context="threads", progress=False)
+    [stored] = cache._versions("abs")
+    assert python_of(stored._replace(more={})) == platform.python_version()
 
 
 def test_the_word_for_an_edit_depends_on_both_ends():
@@ -127,7 +159,7 @@ def test_accepted_results_survive_pruning_and_later_edits(cache, monkeypatch, ha
     cache.clear(cache.list()[1])
     third = accept(cache, version(2), version(3))
     assert third.origins == {version(number).digest for number in (1, 2, 3)}
-    assert third.logs_to_take(second) == {}
+    assert logs_to_take(third, second.logs) == []
     cache.clear(cache.list()[1])
     assert values_in(third)[::2] == [b"first", b"second"]
     assert [(each.result_count, each.accepted_count) for each in cache.list()] == [(3, 3)]
@@ -138,12 +170,12 @@ def test_the_result_of_the_latest_code_wins(cache):
     fill(cache, version(2), KEYS[1:3], b"second")
     second = accept(cache, version(1), version(2))
     assert values_in(accept(cache, version(2), version(3)))[:2] == [b"first", b"second"]
-    assert first.logs_to_take(second).keys() == {
+    assert {each.name for each in logs_to_take(first, second.logs)} == {
         k.name for k in second.path.glob("????????????????.log")
     }
     first.add([(key, (b"late", ())) for key in KEYS[2:]], "f", {})  # the old code still runs
     second.refresh()
-    assert values_in(second) == [b"first", b"second", b"second", b"late"]
+    assert values_in(second) == [b"first", b"second", b"second", None], "nobody accepted it"
 
 
 def test_accepting_takes_no_room_in_a_full_cache(tmp_path):

@@ -1,4 +1,4 @@
-"""Takes a cached sweep through a history of grids, interrupts and edits."""
+"""Takes a cached sweep through a history of grids, configs, interrupts and edits."""
 
 import ast
 import contextlib
@@ -17,7 +17,9 @@ HISTORY = """
 import os, parallelz
 
 def simulate(rate, kind, rep):
-    value = (rate, kind, rep, parallelz.rng().random(), 0)
+    value = (rate, kind, rep, parallelz.rng().random(), 0, CONFIG["model"]["scale"])
+    if kind == "a":
+        value += ("edition 0",)
     if rep < 0:  # an edit that changes no result puts another number here
         value = None
     note(rate, kind, rep)
@@ -49,18 +51,28 @@ class _Calls:
         self.limit = limit
 
 
-def check_history(steps, **workers):
+def check_history(steps, *, is_in_config=False, **workers):
     """Assert that rows equal those of a fresh run, and that no unchanged cell runs twice.
 
     Each step has a grid, an event, and the number of cells that run before an interrupt.
     """
-    source, word, stored = HISTORY, None, set()
+    source, word, scale, stored = HISTORY, None, 0, set()
 
-    def run(grid, **options):
-        f = defined(source, note=calls)["simulate"]
+    def run(cells, **options):
+        config = {"model": {"scale": scale}}
+        if is_in_config:
+            config["grid"] = dict(sorted(grid.items()))
+        f = defined(source, note=calls, CONFIG=config)["simulate"]
         with contextlib.redirect_stderr(io.StringIO()) as said:
-            rows = parallelz.sweep(f, grid, seed=1, n=1, progress=False, **workers, **options)
+            rows = parallelz.sweep(f, cells, seed=1, n=1, progress=False, **workers, **options)
         return rows, said.getvalue()
+
+    def accepted_for(cells):
+        """Accept the last edit for these cells, which are all stored; return its word."""
+        for offer in re.findall(r"accept='(\w+)'", run(cells, cache=cache, compute=False)[1]):
+            run(cells, cache=cache, compute=False, accept=offer)
+            return offer
+        raise AssertionError("there is no offer")
 
     with tempfile.TemporaryDirectory() as folder, open(f"{folder}/calls", "a+b") as log:
         cache, calls = Path(folder, "cache"), _Calls(log.fileno())
@@ -68,21 +80,28 @@ def check_history(steps, **workers):
             cells = [
                 dict(zip(grid, each, strict=True)) for each in itertools.product(*grid.values())
             ]
-            wanted = {(cell["rate"], cell["kind"], cell["rep"]) for cell in cells}
-            if event == "edit":  # the word of the last one stays in the script
-                source, stored = re.sub(r"\(\), \d+\)", f"(), {step})", source), set()
+            wanted = {_name_of(cell) for cell in cells}
+            if is_in_config:  # the config grows before the event, with the earlier code
+                run(grid, cache=cache, compute=False)
+            if event == "edit":
+                source, stored = re.sub(r"\(\), \d+,", f"(), {step},", source), set()
+            elif event == "setting":
+                scale, stored = step, set()
             elif event == "harmless edit":
                 source = re.sub(r"rep < -?\d+", f"rep < -{step}", source)
-                if wanted & stored:
-                    word = re.search(
-                        r"accept='(\w+)'", run(grid, cache=cache, compute=False)[1]
-                    )[1]
-                    run(grid, cache=cache, compute=False, accept=word)
-                else:
-                    stored = set()
+                if stored := stored & wanted:
+                    word = accepted_for(cells)
+            elif event == "edit of a kind":
+                source = re.sub(r"edition \d+", f"edition {step}", source)
+                if stored := {each for each in stored & wanted if each[1] != "a"}:
+                    accepted_for([each for each in cells if _name_of(each) in stored])
+            if is_in_config:  # a list of cells would not show that the config has the axes
+                run(grid, cache=cache, compute=False)
             calls.reset(count if event == "interrupt" else -1)
+            # An old word stays in the script, except where it would test further cells.
+            given = None if event in ("run", "as cells", "interrupt") else word
             try:
-                rows, _ = run(cells if event == "as cells" else grid, cache=cache, accept=word)
+                rows, _ = run(cells if event == "as cells" else grid, cache=cache, accept=given)
             except KeyboardInterrupt, parallelz.RemoteError:  # the latter from a fork
                 rows = None
             assert stored.isdisjoint(calls.cells)
@@ -91,5 +110,13 @@ def check_history(steps, **workers):
             calls.reset(-1)
             fresh, _ = run(grid)
             assert rows == (fresh if wanted <= stored else None)
-            kept = [row for row in fresh if row["value"][:3] in stored]
+            kept = [row for row in fresh if _name_of(row) in stored]
             assert run(grid, cache=cache, compute=False)[0] == kept
+            if kept:
+                table = parallelz.Cache(cache).rows(parallelz.Cache(cache).list()[0])
+                assert {*map(_name_of, table)} == stored
+                assert all(row in table for row in kept)
+
+
+def _name_of(cell):
+    return cell["rate"], cell["kind"], cell["rep"]

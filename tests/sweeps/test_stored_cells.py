@@ -239,7 +239,7 @@ def _axis(*values):
 
 _AXES = {"rate": _axis(0.1, 0.5, 2.5), "kind": _axis("a", None, (1, 2)), "rep": _axis(0, 1, 2)}
 _GRIDS = st.fixed_dictionaries(_AXES).flatmap(lambda k: st.permutations([*k.items()])).map(dict)
-_EVENTS = ["run", "as cells", "interrupt", "harmless edit", "edit"]
+_EVENTS = ["run", "as cells", "interrupt", "harmless edit", "edit", "edit of a kind", "setting"]
 
 
 @pytest.mark.slow
@@ -251,3 +251,16 @@ _EVENTS = ["run", "as cells", "interrupt", "harmless edit", "edit"]
 )
 def test_rows_equal_those_of_a_fresh_run_and_no_cell_runs_twice(steps):
     check_history(steps, context="threads")
+
+
+@pytest.mark.slow
+@pytest.mark.forks
+@pytest.mark.linux(reason="forks")
+@settings(max_examples=6, deadline=None, phases=[Phase.generate])
+@given(
+    st.lists(
+        st.tuples(_GRIDS, st.sampled_from(_EVENTS), st.integers(0, 5)), min_size=3, max_size=5
+    )
+)
+def test_the_same_holds_if_the_grid_stands_in_the_config(steps):
+    check_history(steps, is_in_config=True)

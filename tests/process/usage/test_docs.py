@@ -149,7 +149,8 @@ def _apply(diff: str, directory: Path) -> None:
     """Edit the one script that has the lines which ``diff`` removes."""
     lines = diff.splitlines(keepends=True)
     old, new = ("".join(each[1:] for each in lines if each[0] == sign) for sign in "-+")
-    [script] = [each for each in directory.glob("*.py") if old in each.read_text("utf-8")]
+    files = [*directory.glob("*.py"), *directory.glob("*.toml")]
+    [script] = [each for each in files if old in each.read_text("utf-8")]
     script.write_text(script.read_text("utf-8").replace(old, new), "utf-8")
 
 
@@ -157,7 +158,7 @@ def _follow(tutorial: str, directory: Path) -> None:
     """Do as a reader does: save the named scripts, edit them, and type the commands."""
     output, command_count = "", 0
     for language, text in _blocks(tutorial):
-        if language == "python" and (named := re.match(r"# (\w+\.py)\n", text)):
+        if named := re.match(r"# (\w+\.(?:py|toml))\n", text):
             (directory / named[1]).write_text(text, "utf-8")
         elif language == "diff":
             if offer := re.search(r"accept='\w+'", output):  # it differs between Pythons

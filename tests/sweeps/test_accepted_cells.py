@@ -1,0 +1,207 @@
+"""Which results a version takes over from another, and what it says about the rest."""
+
+import contextlib
+import io
+import json
+import re
+from functools import partial
+
+import pytest
+from helpers_web_service import defined
+
+import parallelz
+from parallelz import Cache, CannotCache
+from parallelz.sweeps.grid import Grid
+
+pytestmark = [pytest.mark.slow, pytest.mark.forks, pytest.mark.linux(reason="forks")]
+
+TRIAL = """
+def trial(method, rep=0):
+    return {edition} if method == "gee" else rep
+"""
+SCALED = "def trial(size):\n    return {read} * size\n"
+GRID = {"method": ["ols", "gee", "mixed"], "rep": range(4)}
+OTHERS = GRID | {"method": ["ols", "mixed"]}
+HINT = ". To keep the earlier results, stop, and pass compute=False"
+
+
+class Runner:
+    """Runs sweeps with one cache. `said` is what the last has printed."""
+
+    def __init__(self, folder):
+        self.cache, self.said = Cache(folder), ""
+
+    def __call__(self, f, grid, **options):
+        with contextlib.redirect_stderr(io.StringIO()) as said:
+            try:
+                return parallelz.sweep(
+                    f, grid, cache=self.cache, n=1, progress=False, **options
+                )
+            finally:
+                self.said = said.getvalue()
+
+    def words(self, f, grid, **options):
+        self(f, grid, compute=False, **options)
+        return re.findall(r"accept='(\w+)'", self.said)
+
+
+@pytest.fixture
+def run(tmp_path):
+    return Runner(tmp_path / "cache")
+
+
+def trial(edition):
+    return defined(TRIAL.format(edition=edition))["trial"]
+
+
+def scaled(config, read='CONFIG["scale"]'):
+    return defined(SCALED.format(read=read), CONFIG=config)["trial"]
+
+
+@pytest.mark.parametrize(("wrote", "reads"), [(True, True), (True, False), (False, False)])
+def test_only_the_cells_of_the_call_are_accepted(run, wrote, reads):
+    run(trial(1), GRID, copy=wrote)
+    new, few = trial(2), GRID | {"method": ["ols"]}
+    [word] = run.words(new, few, copy=reads)
+    assert len(run(new, few, accept=word, compute=False, copy=reads)) == 4
+    assert len(run(new, GRID, compute=False, copy=reads)) == 4
+    assert "has 8 more" in run.said
+    run(new, OTHERS, accept=word, copy=reads)
+    assert "Accepted 4 results" in run.said
+    run(new, OTHERS, accept=word, copy=reads)
+    assert run.said.startswith("Found 8 of 8")
+    with pytest.raises(CannotCache, match="was 1, and is now 2"):
+        run(new, GRID, accept=word, copy=reads)
+    assert [row["result"] for row in run(new, GRID, copy=reads)[4:8]] == [2] * 4
+
+
+def test_cells_that_the_earlier_code_adds_later_are_not_accepted(run):
+    run(trial(1), OTHERS)
+    run(trial(2), OTHERS, accept=run.words(trial(2), OTHERS)[0])
+    run(trial(1), GRID)
+    assert len(run(trial(2), GRID, compute=False)) == 8
+
+
+def test_a_word_for_other_cells_is_refused_even_without_a_test(run):
+    run(trial(1), OTHERS)
+    [word] = run.words(trial(2), OTHERS)
+    with pytest.raises(CannotCache, match="none of them belongs to these items"):
+        run(trial(2), {"method": ["gee"]}, accept=word, check=False)
+
+
+@pytest.mark.parametrize(("method_count", "count"), [(2, 3), (7, 7), (14, 10)])
+def test_the_test_has_as_many_methods_as_it_can(method_count, count):
+    grid = Grid(
+        {"size": [6, 12], "method": [*"abcdefghijklmn"[:method_count]], "rep": range(30)}
+    )
+    chosen = grid.unlike_cells(range(grid.count), None)
+    assert len(chosen) == count
+    assert len({grid.axes["method"].shown[k] for k in chosen}) == min(method_count, count)
+    assert len({*grid.unlike_cells(range(grid.count), 100)}) == 100
+    assert grid.unlike_cells([5, 9], 3) == [5, 9]
+
+
+def test_a_grid_grows_in_its_config_unless_the_code_reads_it(run):
+    for read, count in ('CONFIG["scale"]', 2), ('max(CONFIG["grid"]["size"])', 0):
+        small, large = ({"scale": 2, "grid": {"size": k}} for k in ([1, 2], [1, 2, 3]))
+        run(scaled(small, read), small["grid"])
+        assert len(run(scaled(large, read), large["grid"], compute=False)) == count
+        assert "accepted" not in run.said
+    assert "Since then, CONFIG['grid']['size'] has changed. If" in run.said
+
+
+@pytest.mark.parametrize(
+    ("change", "text", "is_offered"),
+    [
+        ({"figure": "b.png"}, "CONFIG['figure'] has changed", True),
+        ({"more": 1}, "CONFIG has the new entry ['more']", True),
+        ({"scale": 3}, "CONFIG['scale'] has changed", False),
+    ],
+)
+def test_other_changes_to_a_config_need_a_word_or_run_again(run, change, text, is_offered):
+    config = {"scale": 2, "figure": "a.png", "sizes": [1, 2]}
+    run(scaled(config), {"size": config["sizes"]})
+    config = config | {"sizes": [1, 2, 3]} | change
+    assert bool(run.words(scaled(config), {"size": config["sizes"]})) is is_offered
+    run(scaled(config), {"size": config["sizes"]})
+    assert run.said.startswith("Found 0 of 3")
+    assert text in run.said
+    assert (HINT in run.said) is is_offered
+
+
+def test_a_new_keyword_beside_a_bound_config_is_not_offered(run):
+    f = defined("def trial(config, size, shift=0):\n    return size + shift")["trial"]
+    run(partial(f, {"a": 1}), {"size": [1]})
+    assert run.words(partial(f, {"a": 1}, shift=1), {"size": [1]}) == []
+    assert run.words(partial(f, {"a": 1, "b": 2}), {"size": [1]})
+
+
+def test_neither_values_nor_keys_of_a_config_are_stored(run):
+    run(scaled({"scale": 2, "users": {"alice": "hunter2"}}), {"size": [1]})
+    stored = b"".join(k.read_bytes() for k in run.cache.directory.rglob("*.*"))
+    assert b"entries" in stored
+    assert not re.search(b"alice|hunter2", stored)
+
+
+@pytest.mark.parametrize("field", ["", "made_with", "classes", "entries", "axes", "reads"])
+def test_a_damaged_description_loses_no_result_and_is_written_again(run, field):
+    config = {"scale": 2, "sizes": [1, 2]}
+    rows = run(scaled(config), grid := {"size": config["sizes"]})
+    [path] = run.cache.directory.rglob("more.json")
+    whole = json.loads(path.read_text("utf-8"))
+    for wrong in None, 3, [[]], {"a": {"b": []}}:
+        path.write_text(json.dumps(whole | {field: wrong} if field else wrong), "utf-8")
+        assert run.cache.list()[0].made_with.startswith("Python 3.")
+        assert run(scaled(config | {"scale": 3}), grid, compute=False) == []
+        assert run(scaled(config), grid, compute=False) == rows
+        assert json.loads(path.read_text("utf-8"))["entries"] == whole["entries"]
+
+
+@pytest.mark.parametrize(
+    ("grid", "options", "end"),
+    [
+        ({"method": ["new"]}, {}, "the function is unchanged, but all cells are new"),
+        (
+            {"method": ["new"], "rep": [0, 1]},
+            {},
+            "are new. If you have added an axis, see seed_ignores",
+        ),
+        (
+            {"method": [len]},
+            {},
+            "are new. A cell is also new after an edit of the code of its values",
+        ),
+        (
+            GRID,
+            {"context": "threads"},
+            "cache: its results were computed by processes, and threads and processes share none",
+        ),
+        (GRID, {"copy": True}, "computed with copy=False, so only such maps find them"),
+    ],
+)
+def test_a_sweep_that_finds_nothing_gives_only_reasons_that_apply(run, grid, options, end):
+    run(trial(1), GRID, seed=1, copy=False)
+    run(trial(1), grid, seed=1, compute=False, **{"copy": False} | options)
+    assert run.said.endswith(f"{end}\n")
+
+
+def test_earlier_results_are_advertised_only_if_they_have_these_cells(run):
+    run(trial(1), OTHERS)
+    run(trial(2), {"method": ["gee"]})
+    assert run.said.endswith("the code of trial has changed\n")
+    run(trial(3), OTHERS)
+    assert run.said.endswith(f"the code of trial has changed{HINT}\n")
+
+
+def test_looking_into_another_folder_names_it_and_leaves_it_empty(run):
+    run.cache.directory.mkdir()
+    assert run(trial(1), GRID, compute=False) == []
+    assert f"{run.cache.directory} has none of this function" in run.said
+    assert not any(run.cache.directory.iterdir())
+
+
+def test_a_sweep_advises_its_cache_instead_of_saving():
+    with pytest.raises(
+        TypeError, match="pass cache=True. To log out meanwhile, run your script"
+    ):
+        parallelz.sweep(trial(1), GRID, save_as="night")
