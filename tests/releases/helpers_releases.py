@@ -46,6 +46,12 @@ def copy_private(file: Path, directory: Path) -> Path:
     return copy
 
 
+def copy_private_tree(source: Path, target: Path) -> None:
+    shutil.copytree(source, target)
+    for path in [target, *target.glob("**/*")]:
+        set_mode(path, 0o700)
+
+
 def assert_same_as_release(rc: Client, stored: Path) -> None:
     """Assert that this cluster reads and resubmits the stored tasks as their release did."""
     python = json.loads((stored.parent / "about.json").read_text())["python"]

@@ -1,12 +1,23 @@
-"""Stores what people need to read results later: the items, the seed and the versions."""
+"""Stores the items of maps and the cells of sweeps beside their results, for `Cache.rows`.
+
+A key is a digest, so it does not say what a result belongs to. Each group of keys that a call
+looks up gets an auxiliary record with their items, without those that have one already. No
+lookup depends on these records, so a failure to store one is silent.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import datetime
+import io
+import itertools
+import os
 import pickle
-from collections.abc import Sequence
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import PurePath
-from typing import Any
+from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary
 
 from parallelz.cache.storage import CELLS, Shelf
 from parallelz.cache.versions import Version
@@ -14,41 +25,171 @@ from parallelz.ids import digest_of
 from parallelz.serialize.fingerprints.calls import CallKeys
 from parallelz.serialize.functions.keywords import Cells
 from parallelz.serialize.payload import SEEDED, Call
+from parallelz.structures.key_table import KEY_BYTES, KeyTable
 
-TEXT_MAX = 200
-_KEPT = frozenset([int, float, bool, type(None), datetime.date, datetime.datetime])
+ITEM = "item"
+"""The only column of a map."""
+
+LENGTH_MAX = 200  # of a string or tuple among the items of a map
+
+_NUMBERS = frozenset([int, float, complex, bool, type(None)])
+_MARK_MASK = 2**63 - 1
+
+
+class ItemRecord(NamedTuple):
+    """The items of some keys. It is stored as a pickled tuple, so only append fields."""
+
+    time_ns: int  # when the call began, plus the number of the group's first item
+    joined_keys: bytes
+    columns: Mapping[str, Sequence[object]]  # with ``...`` where a cell lacks an axis
+    defaults: Mapping[str, object] | None  # of these axes; None for a map
+    labelled: Sequence[str]  # the axes that are dicts, whose labels no key covers
+
+    def keys(self) -> list[bytes]:
+        joined = self.joined_keys
+        return [joined[k : k + KEY_BYTES] for k in range(0, len(joined), KEY_BYTES)]
+
+    def marks(self) -> Iterator[int]:
+        """Yield a hash of each cell's labels, without end if there are none."""
+        if not self.labelled:
+            return itertools.repeat(0)
+        labels = zip(*map(self.columns.__getitem__, self.labelled), strict=True)
+        return map(_MARK_MASK.__and__, map(hash, labels))
+
+    def only(self, chosen: Sequence[bool]) -> ItemRecord:
+        if all(chosen):
+            return self
+        return self._replace(
+            joined_keys=b"".join(itertools.compress(self.keys(), chosen)),
+            columns={k: [*itertools.compress(v, chosen)] for k, v in self.columns.items()},
+        )
+
+
+def item_records(pickles: Iterable[bytes]) -> list[ItemRecord]:
+    """Return the records that load, the oldest first."""
+    found = []
+    for data in pickles:
+        with contextlib.suppress(Exception):  # its results then count as having no items
+            found.append(ItemRecord(*pickle.loads(data)[: len(ItemRecord._fields)]))
+    return sorted(found, key=lambda each: each.time_ns)
+
+
+class _Known:
+    """The keys whose items a shelf has, each with the mark of its latest labels."""
+
+    def __init__(self, record_keys: list[bytes]) -> None:
+        self.record_keys, self.read_count, self.marks = record_keys, 0, KeyTable()
+
+
+_known: WeakKeyDictionary[Shelf, _Known] = WeakKeyDictionary()
+
+
+def _marks_in(shelf: Shelf) -> KeyTable | None:
+    known = _known.get(shelf)
+    if known is None or known.record_keys is not shelf.item_keys:  # it was cleared
+        known = _known[shelf] = _Known(shelf.item_keys)
+    new = known.record_keys[known.read_count :]
+    for record in item_records(each[0] for each in shelf.find(new) if each):
+        for key, mark in zip(record.keys(), record.marks(), strict=False):
+            known.marks.add(key, mark)
+    known.read_count += len(new)
+    return known.marks if known.read_count else None
 
 
 class Items:
-    """Stores the items of a map, or the cells of a sweep, one record for each group of keys."""
+    """Stores the items of one call. `cells` is None unless that is a sweep."""
 
     def __init__(self, cells: Cells | None, shelf: Shelf, name: str, keys: CallKeys) -> None:
-        self._grid, self._shelf, self._count = cells, shelf, 0
+        self._cells, self._shelf = cells, shelf
         self._version = Version(name, keys.digest, keys.parts, keys.defaults)
+        self._start_ns, self._count = time.time_ns(), 0
+        self._are_dicts = [isinstance(k, Mapping) for k in (cells.grid.given if cells else ())]
 
-    def note(self, calls: Sequence[Call], keys: Sequence[tuple[bytes, object]]) -> None:
+    def note(self, calls: Sequence[Call], keyed: Sequence[tuple[bytes, object]]) -> None:
+        """Take the next calls with their keys.
+
+        The items of those that have a result are stored now, and the others with their first
+        result. So a dry run, or a sweep that fails at once, adds nothing.
+        """
+        shelf, keys = self._shelf, [key for key, _ in keyed]
         first, self._count = self._count, self._count + len(keys)
-        joined = b"".join([key for key, _ in keys])
-        key = digest_of([joined])[: -len(CELLS)] + CELLS
-        if not self._shelf.bytes_max or self._shelf.has(key):
+        joined = b"".join(keys)
+        if not (shelf.bytes_max and keys):  # an earlier version, which must not change
             return
-        if self._grid:
-            grid, defaults = self._grid
-            columns = grid.columns(first, self._count, defaults)
-        else:
-            rows = [args[:-2] if kind & SEEDED else args for kind, args, _ in calls]
-            items = [row[0] if len(row) == 1 else row for row in rows]
-            is_plain = _KEPT.issuperset(map(type, items))
-            columns, defaults = {"item": items if is_plain else [*map(_shown, items)]}, {}
-        self._shelf.add_later(key, pickle.dumps((joined, columns, defaults), 5), self._version)
+        if shelf.item_keys and shelf.find([_key_of(joined)])[0] and not any(self._are_dicts):
+            return
+        record = self._record(calls, first, joined)
+        if (marks := _marks_in(shelf)) is not None:
+            pairs = zip(map(marks.find, keys), record.marks(), strict=False)
+            are_new = [found[:1] != [mark] for found, mark in pairs]
+            record, keys = record.only(are_new), [*itertools.compress(keys, are_new)]
+        have_results = [*map(shelf.has, keys)] if len(shelf) else []
+        if any(have_results):
+            shelf.add_spare(*_stored(record.only(have_results)), self._version)
+            are_missing = [not each for each in have_results]
+            record, keys = record.only(are_missing), [*itertools.compress(keys, are_missing)]
+        if keys:
+            shelf.add_later(*_stored(record), keys)
+
+    def _record(self, calls: Sequence[Call], first: int, joined: bytes) -> ItemRecord:
+        time_ns = self._start_ns + first
+        if self._cells is None:
+            return ItemRecord(time_ns, joined, {ITEM: _items_of(calls)}, None, ())
+        grid, defaults = self._cells
+        columns = grid.columns(first, first + len(calls), defaults)
+        # Other defaults, and so the keywords of a partial, may be secrets.
+        of_axes = {name: defaults[name] for name in columns if name in defaults}
+        labelled = sorted(itertools.compress(columns, self._are_dicts))
+        return ItemRecord(time_ns, joined, columns, of_axes, labelled)
 
 
-def _shown(value: Any, depth: int = 1) -> object:  # noqa: ANN401 - any object
+def _key_of(*parts: bytes) -> bytes:
+    return digest_of(parts)[: -len(CELLS)] + CELLS
+
+
+def _stored(record: ItemRecord) -> tuple[bytes, bytes]:
+    """Return the key and the data of a record."""
+    _Pickler(file := io.BytesIO(), 5).dump((*record,))
+    salt = os.urandom(8) if record.labelled else b""  # the same keys may get other labels
+    return _key_of(record.joined_keys, salt), file.getvalue()
+
+
+class _Pickler(pickle.Pickler):
+    """Turns dates and zones into those of `datetime`, so that records need no other module."""
+
+    def reducer_override(self, obj: object) -> object:
+        if isinstance(obj, datetime.datetime):
+            offset = obj.utcoffset()
+            zone = None if offset is None else datetime.timezone(offset)
+            time_of_day = obj.hour, obj.minute, obj.second, obj.microsecond
+            return datetime.datetime, (obj.year, obj.month, obj.day, *time_of_day, zone)
+        if isinstance(obj, datetime.date):
+            return datetime.date, (obj.year, obj.month, obj.day)
+        return NotImplemented
+
+
+def _items_of(calls: Sequence[Call]) -> list[object]:
+    """Return the argument of each call, or the tuple of several; None if it has keywords."""
+    rows = [
+        None if more else args[:-2] if kind & SEEDED else args for kind, args, more in calls
+    ]
+    items = [row[0] if row and len(row) == 1 else row for row in rows]
+    return items if _NUMBERS.issuperset(map(type, items)) else [*map(_shown, items)]
+
+
+def _shown(value: Any) -> object:  # noqa: ANN401 - any object
+    if type(value) is tuple and len(value) <= LENGTH_MAX:
+        return tuple(map(_scalar, value))
+    return _scalar(value)
+
+
+def _scalar(value: Any) -> object:  # noqa: ANN401 - any object
     kind = type(value)
-    if kind is tuple and depth and len(value) <= TEXT_MAX:
-        return tuple(_shown(each, 0) for each in value)
     if kind.__module__ == "numpy" and getattr(value, "ndim", None) == 0:
-        return _shown(value.item(), 0) if value.dtype.kind in "biufU" else None
+        kind = type(value := value.item() if value.dtype.kind in "biufcU" else None)
+    if kind in _NUMBERS or (kind is str and len(value) <= LENGTH_MAX):
+        return value
     if issubclass(kind, PurePath):
         return value.as_posix()
-    return value if kind in _KEPT or (kind is str and len(value) <= TEXT_MAX) else None
+    is_date = issubclass(kind, datetime.date) and value == value  # unlike the NaT of pandas
+    return value if is_date else None
