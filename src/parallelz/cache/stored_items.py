@@ -157,7 +157,7 @@ def _stored(record: ItemRecord) -> tuple[bytes, bytes]:
 class _Pickler(pickle.Pickler):
     """Turns dates and zones into those of `datetime`, so that records need no other module."""
 
-    def reducer_override(self, obj: object) -> object:
+    def reducer_override(self, obj: object) -> Any:  # noqa: ANN401 - as in pickle
         if isinstance(obj, datetime.datetime):
             offset = obj.utcoffset()
             zone = None if offset is None else datetime.timezone(offset)

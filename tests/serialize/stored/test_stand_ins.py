@@ -134,7 +134,7 @@ def test_a_stand_in_has_the_data_and_the_built_in_base(run, source, value, text,
     found = stand_in(run, source, value, way)
     assert (repr(found), isinstance(found, base)) == (text, True)
     assert not dataclasses.is_dataclass(found)
-    with pytest.raises(AttributeError, match="no 'cost'.* define Fit in this program"):
+    with pytest.raises(AttributeError, match=r"no 'cost'.* define Fit in this program"):
         found.cost()
     assert repr(copy.deepcopy(found)) == repr(payload.load(*payload.dump(found))) == text
 
@@ -247,5 +247,5 @@ def test_a_stand_in_is_never_an_argument_in_resubmit(run):
     run("")
     assert repr(loaded((data, buffers))[1][0]) == NAMED
     task = PreparedTask(define("abs", payload.dump(abs)), payload.Payload(data, buffers), None)
-    with pytest.raises(SerializationError, match="nothing was submitted.*Define Fit"):
+    with pytest.raises(SerializationError, match=r"nothing was submitted.*Define Fit"):
         _calls_of(SimpleNamespace(about=SimpleNamespace(name="fits")), {0: task})
