@@ -51,7 +51,7 @@ class _Calls:
         self.limit = limit
 
 
-def check_history(steps, *, is_in_config=False, **workers):
+def check_history(steps, *, is_in_config=False, **workers):  # noqa: C901, PLR0915
     """Assert that rows equal those of a fresh run, and that no unchanged cell runs twice.
 
     Each step has a grid, an event, and the number of cells that run before an interrupt.

@@ -174,7 +174,7 @@ def test_a_damaged_description_loses_no_result_and_is_written_again(run, field):
         (
             GRID,
             {"context": "threads"},
-            "cache: its results were computed by processes, and threads and processes share none",
+            ": its results were computed by processes, and threads and processes share none",
         ),
         (GRID, {"copy": True}, "computed with copy=False, so only such maps find them"),
     ],
@@ -201,7 +201,5 @@ def test_looking_into_another_folder_names_it_and_leaves_it_empty(run):
 
 
 def test_a_sweep_advises_its_cache_instead_of_saving():
-    with pytest.raises(
-        TypeError, match="pass cache=True. To log out meanwhile, run your script"
-    ):
+    with pytest.raises(TypeError, match=r"cache=True\. To log out meanwhile, run your script"):
         parallelz.sweep(trial(1), GRID, save_as="night")

@@ -46,6 +46,7 @@ def link_logs(
     shelf: Shelf, own: Version, earlier: Shelf, logs: Iterable[Log], how: str = ACCEPTED
 ) -> None:
     """Add whole logs of `earlier` to `shelf`, which belongs to the version `own`."""
+    _drop_abandoned(shelf)
     if not (lacking := logs_to_take(shelf, logs)):
         return
     with _batch_in(shelf, own) as batch:
@@ -69,6 +70,7 @@ def copy_results(
     stem = digest_of([*keys.values(), repr(earlier.logs).encode()]).hex()[:16]
     written_s = max(each.written_s for each in earlier.logs)
     copy = Log("", ACCEPTED, earlier.digest, stem, nbytes, written_s)
+    _drop_abandoned(shelf)  # first, because that may have taken the room
     shelf.make_room(nbytes, spared=earlier.path)
     with _batch_in(shelf, own) as batch:
         path = shelf.path / copy.name_in(batch, ACCEPTED)
@@ -118,7 +120,6 @@ def _records_to_copy(
 def _batch_in(shelf: Shelf, own: Version) -> Iterator[str]:
     """Yield the name of a batch of logs, which all begin to count when the block succeeds."""
     shelf.create(own.function, own.parts, own.defaults)
-    _drop_abandoned(shelf)
     batch = os.urandom(4).hex()
     mark = shelf.path / (batch + PENDING)
     mark.touch(0o600)
