@@ -802,7 +802,7 @@ def test_a_full_disk_fails_no_item(service, script, cached_map, monkeypatch):
     get = script("")["get"]
     cached_map(get, "ab")
     with monkeypatch.context() as patch:
-        patch.setattr(Shelf, "_make_room", refuse)
+        patch.setattr(Shelf, "make_room", refuse)
         with pytest.warns(PerformanceWarning, match="No space left") as said:
             answers = cached_map(get, "abcd")
     assert (len(said), cached_map(get, "abcd"), service.paid) == (1, answers, 6)
