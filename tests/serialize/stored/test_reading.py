@@ -88,6 +88,17 @@ def test_the_next_run_gets_objects_of_its_own_classes(run, source, value, python
     assert type(read(parts)) is type(expected)
 
 
+@pytest.mark.parametrize("python", [PYTHON, "3.99"])
+@pytest.mark.parametrize("source", [FIT, LARGE], ids=["by its digest", "in place"])
+def test_a_large_result_gets_the_readers_class_too(run, source, python):
+    text = "x" * 2_000_000
+    parts = stored(run(source)["Fit"](text, 2), python=python)
+    kind = run(source)["Fit"]
+    assert len(parts[0]) > len(text)
+    assert type(found := read(parts)) is kind
+    assert found == kind(text, 2)
+
+
 @pytest.mark.parametrize("source", [FIT, LARGE, PLAIN])
 def test_the_readers_methods_stay(run, source):
     parts = stored(run(source + " def cost(self): return 1")["Fit"](1, 2))
