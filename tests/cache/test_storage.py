@@ -9,7 +9,7 @@ import pytest
 from helpers_systems import set_mode
 
 from parallelz import Cache, CannotCache
-from parallelz.cache.storage import Shelf
+from parallelz.cache.shelf import Shelf
 from parallelz.cli.ipclusterz import main
 from parallelz.system.files.privacy import access_of
 
@@ -164,7 +164,7 @@ def test_the_command_refuses_a_mistyped_folder(tmp_path, capsys, action):
 
 def test_many_functions_do_not_each_measure_the_cache(cache, monkeypatch):
     fill(cache)
-    monkeypatch.setattr("parallelz.cache.storage._usage", None)
+    monkeypatch.setattr("parallelz.cache.shelf.usage_of", None)
     assert fill(cache, "g").path.exists()
 
 

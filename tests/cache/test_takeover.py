@@ -10,7 +10,7 @@ import pytest
 
 from parallelz import Cache
 from parallelz.cache import takeover
-from parallelz.cache.storage import Shelf, auxiliary_key
+from parallelz.cache.shelf import Shelf, auxiliary_key
 from parallelz.cache.versions import Version
 
 OLD, NEW = (Version("f", bytes([k]) * 16, {"the code of f": bytes([k])}, {}) for k in (1, 2))

@@ -13,7 +13,8 @@ import parallelz
 from parallelz import Cache
 from parallelz.cache import storage
 from parallelz.cache.edits import edit_text, edits_among, is_edit, python_of, word_for
-from parallelz.cache.storage import CacheAsOf, CacheEntry, Shelf
+from parallelz.cache.shelf import Shelf
+from parallelz.cache.storage import CacheAsOf, CacheEntry
 from parallelz.cache.takeover import link_logs, logs_to_take
 from parallelz.cache.versions import Version
 from parallelz.cli.ipclusterz import main
@@ -194,8 +195,8 @@ def test_deleting_one_version_reads_no_other(cache, monkeypatch):
     for number in range(1, 6):
         fill(cache, version(number), KEYS)
     first, second, *others = cache.list()
-    read, statuses_in = [], storage._statuses_in
-    monkeypatch.setattr(storage, "_statuses_in", lambda k: read.append(k) or statuses_in(k))
+    read, statuses_in = [], storage.statuses_in
+    monkeypatch.setattr(storage, "statuses_in", lambda k: read.append(k) or statuses_in(k))
     assert cache.clear(first) == first.nbytes
     assert len(read) == 1
     assert cache.clear(second.version) == second.nbytes

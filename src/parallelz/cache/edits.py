@@ -12,13 +12,12 @@ import marshal
 from collections.abc import Iterable, Iterator
 from typing import Literal
 
-from parallelz.cache.versions import Version, brief_list, differences
+from parallelz.cache.versions import VERSION_OF, Version, brief_list, differences
 from parallelz.ids import digest_of
 
 WORD_LENGTH = 10
 
 # How labels begin; `serialize.fingerprints.functions` makes them.
-VERSION_OF = "the version of "
 _DEFAULTS = "a default argument of "
 _CODE = ("the code of ", "the module ", "the class ", "an annotation ", "a docstring")
 _USED_BY_CODE = (  # what an edit may begin or cease to use

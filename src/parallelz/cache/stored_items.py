@@ -19,7 +19,7 @@ from pathlib import PurePath
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
-from parallelz.cache.storage import CELLS, Shelf
+from parallelz.cache.shelf import CELLS, Shelf
 from parallelz.cache.versions import Version
 from parallelz.ids import digest_of
 from parallelz.serialize.fingerprints.calls import CallKeys

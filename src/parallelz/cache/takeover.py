@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 from parallelz.cache.logs import ACCEPTED, DROPPED, PENDING, Log
-from parallelz.cache.storage import Shelf, auxiliary_key
+from parallelz.cache.shelf import NOTES, Shelf, auxiliary_key
 from parallelz.cache.versions import Version
 from parallelz.ids import digest_of
 from parallelz.store.log_files import (
@@ -28,8 +28,6 @@ from parallelz.store.log_files import (
 from parallelz.system.files import open_fd, remove, rename
 
 ABANDONED_S = 600.0  # after so long without progress, a takeover counts as killed
-
-_NOTES = b"N"  # see `entries`
 
 
 def logs_to_take(shelf: Shelf, logs: Iterable[Log]) -> list[Log]:
@@ -106,8 +104,8 @@ def _records_to_copy(
                 if key.endswith(AUXILIARY):
                     continue
                 new = new_keys[key] = keys.get(key)
-                if not location.frame_count and file.read(1) == _NOTES:
-                    notes = _NOTES + file.read(location.nbytes - 1)
+                if not location.frame_count and file.read(1) == NOTES:
+                    notes = NOTES + file.read(location.nbytes - 1)
                     new_keys[auxiliary_key(key, notes)] = new and auxiliary_key(new, notes)
         found.append((log, records))
     return [

@@ -22,7 +22,6 @@ from helpers_variants import NEEDS_FORKS
 
 import parallelz
 from parallelz import Cache, CannotCache, Client, PerformanceWarning, Reference, RemoteError
-from parallelz.cache import storage
 
 pytestmark = [pytest.mark.process]
 
@@ -230,7 +229,7 @@ def test_a_full_disk_gives_one_warning(lv, tmp_path, monkeypatch, is_bare):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     imap = partial(parallelz.imap, n=2, progress=False) if is_bare else lv.imap
-    monkeypatch.setattr(storage, "open_fd", full)
+    monkeypatch.setattr("parallelz.cache.shelf.open_fd", full)
     with pytest.warns(PerformanceWarning, match="round are not being cached: No space") as told:
         assert list(imap(round, range(20), cache=tmp_path)) == [*range(20)]
     assert len(told) == 1

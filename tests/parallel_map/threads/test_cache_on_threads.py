@@ -21,7 +21,7 @@ import parallelz
 from parallelz import CorrectnessWarning, PerformanceWarning
 from parallelz.cache.on_threads.caught_errors import TOOL_IDS
 from parallelz.cache.on_threads.side_effects import SideEffects
-from parallelz.cache.storage import Shelf
+from parallelz.cache.shelf import Shelf
 from parallelz.errors import CannotCache
 
 TIMEOUT_S = 60

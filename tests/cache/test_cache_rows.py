@@ -15,7 +15,7 @@ from helpers_web_service import defined
 import parallelz
 from parallelz import Cache, CorrectnessWarning
 from parallelz.cache import stored_items
-from parallelz.cache.storage import CELLS, Shelf
+from parallelz.cache.shelf import CELLS, Shelf
 
 SOURCE = """
 import dataclasses, os

@@ -6,23 +6,21 @@ import contextlib
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from parallelz.cache.storage import CELLS, Shelf, auxiliary_key
+from parallelz.cache.shelf import CELLS, NOTES, Shelf, auxiliary_key
 from parallelz.cache.stored_items import ItemRecord, item_records
 from parallelz.errors import SerializationError
+from parallelz.grids.columns import ABSENT, Axis, Columns
+from parallelz.grids.rows import Row, Table
+from parallelz.grids.values import shown_as, without_numpy
 from parallelz.protocol.safe_strings import counted, text_of
 from parallelz.serialize.payload import SIMPLE_TYPES, pickle_in
 from parallelz.serialize.stored.data_only import DataReader
 from parallelz.serialize.writable_arrays import with_writable_arrays
 from parallelz.store.log_files import AUXILIARY, Stored
-from parallelz.sweeps.grid import ABSENT, Axis, Grid
-from parallelz.sweeps.rows import Row, Table
-from parallelz.sweeps.values import shown_as, without_numpy
 from parallelz.system.memory.gc_pause import collection_paused
 from parallelz.system.output.warn_user import warn_user
 from parallelz.system.signals.signal_errors import pass_on_signal_error
 from parallelz.warning_categories import CorrectnessWarning
-
-_NOTES = b"N"  # see `cache.entries`
 
 Records = dict[bytes, Stored | None]
 """The latest record of each key, the oldest first; None if it is damaged."""
@@ -41,8 +39,8 @@ def rows_of(shelf: Shelf, labels: Iterable[str], classes: Mapping[str, Any]) -> 
         reader = DataReader(dict.fromkeys(labels), classes)
         with reader.reading():
             results = [_result(reader, records, key) for key in (*latest, *unknown)]
-        has_failed = UnreadableResult in map(type, results)
-        table = _StoredTable(grid, range(grid.count), results, {}, has_exceptions=has_failed)
+        is_failure = _is_unreadable if UnreadableResult in map(type, results) else None
+        table = _StoredTable(grid, range(grid.count), results, {}, is_failure=is_failure)
         rows = table.rows()
     if replaced_count := len(keys) - len(rows):
         warn_user(
@@ -114,15 +112,14 @@ class _Cells:
         latest.update((cells[places[key]], key) for key in keys if key in places)
         return [*latest.values()]
 
-    def grid_of(self, keys: Sequence[bytes], unknown_count: int) -> Grid:
+    def grid_of(self, keys: Sequence[bytes], unknown_count: int) -> Columns:
         """Return the cells of these keys, followed by some without any values."""
-        grid, places = Grid([]), [*map(self.places.__getitem__, keys)]
-        grid.count, grid.shapes = len(keys) + unknown_count, [(*self._columns,)]
+        axes, places = {}, [*map(self.places.__getitem__, keys)]
         for name, column in self._columns.items():
             shown = [None if each is ... else each for each in map(column.__getitem__, places)]
             shown += [None] * unknown_count
-            grid.axes[name] = Axis(shown, shown, [])
-        return grid
+            axes[name] = Axis(shown, shown, [])
+        return Columns(axes, [(*axes,)], len(keys) + unknown_count)
 
 
 def _hashable(column: list[object]) -> list[object]:
@@ -147,9 +144,13 @@ class UnreadableResult(SerializationError):
     """Takes the place of a result that does not load."""
 
 
+def _is_unreadable(error: BaseException) -> bool:
+    return isinstance(error, UnreadableResult)
+
+
 def _result(reader: DataReader, records: Records, key: bytes) -> object:
     stored = records.pop(key)
-    if stored is not None and stored[0].startswith(_NOTES):
+    if stored is not None and stored[0].startswith(NOTES):
         stored = records.pop(auxiliary_key(key, stored[0]), None)
     if stored is None:
         return UnreadableResult("its record is damaged")

@@ -8,15 +8,14 @@ from __future__ import annotations
 import dataclasses
 import itertools
 import numbers
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
-from parallelz.client.results.item_notes import is_raised
-from parallelz.errors import ParallelzError, RemoteError
+from parallelz.errors import RemoteError
+from parallelz.grids.columns import ABSENT, Columns, dicts_of
+from parallelz.grids.values import SIMPLE_TYPES
 from parallelz.protocol.safe_strings import counted, text_of
 from parallelz.structures.dicts import DICTS
-from parallelz.sweeps.grid import ABSENT, Grid, dicts_of
-from parallelz.sweeps.values import SIMPLE_TYPES
 from parallelz.warning_categories import CorrectnessWarning, ParallelzWarning, UsageWarning
 
 RESULT, EXCEPTION = "result", "exception"
@@ -35,8 +34,8 @@ class Table:
         The number of each result's cell.
     defaults
         What to show for an axis that a cell lacks.
-    has_exceptions
-        Whether results may be errors, which need the column ``exception``.
+    is_failure
+        Tells errors from exceptions that are data. If given, there is a column ``exception``.
 
     Attributes
     ----------
@@ -46,21 +45,21 @@ class Table:
 
     def __init__(
         self,
-        grid: Grid,
+        grid: Columns,
         cells: Sequence[int],
         results: Sequence[object],
         defaults: Mapping[str, object],
         *,
-        has_exceptions: bool,
+        is_failure: Callable[[BaseException], bool] | None,
     ) -> None:
         self._grid, self._cells, self._defaults = grid, cells, defaults
         self.doubts: list[tuple[str, type[ParallelzWarning]]] = []
         self._columns = {name: self._axis(name) for name in grid.axes}
-        failures = _failures_among(results) if has_exceptions else {}
+        failures = _failures_among(results, is_failure) if is_failure else {}
         fields = _fields_of(results, failures)
         for name, values in fields.items():
             self._add_field(name, values, failures, fields)
-        if has_exceptions:  # polars refuses a text after 100 Nones
+        if is_failure:  # polars refuses a text after 100 Nones
             self._columns[EXCEPTION] = [failures.get(k, "") for k in range(len(results))]
         if failures:
             place, text = next(iter(failures.items()))
@@ -118,14 +117,13 @@ class Table:
         )
 
 
-def _failures_among(results: Sequence[object]) -> dict[int, str]:
+def _failures_among(
+    results: Sequence[object], is_failure: Callable[[BaseException], bool]
+) -> dict[int, str]:
     """Return a text such as "ValueError: no curve" for each failure, by its position."""
     failures = {}
     for place, each in enumerate(results):
-        # The errors in a chunk have no note, but on processes, all are of our classes.
-        if isinstance(each, BaseException) and (
-            isinstance(each, ParallelzError) or is_raised(each)
-        ):
+        if isinstance(each, BaseException) and is_failure(each):
             parts = type(each).__name__, text_of(each)
             if isinstance(each, RemoteError):
                 parts = each.ename, each.evalue
