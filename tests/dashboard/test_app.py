@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import json
+import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from queue import SimpleQueue
+from types import SimpleNamespace
 from typing import Any
 from urllib.parse import urlencode
 
@@ -16,10 +19,11 @@ from helpers_history import BEGIN_S, CLIENT, write_history
 
 from parallelz import settings
 from parallelz.client.performance.metrics import CONTENT_TYPE
-from parallelz.dashboard import records
+from parallelz.dashboard import live_state, records
 from parallelz.dashboard.access import TOKEN_HEADER, Access
 from parallelz.dashboard.app import make_app
 from parallelz.dashboard.live_state import LiveState, WatchedCluster
+from parallelz.launch import cluster_file
 from parallelz.store.sqlite.reader import EndedTasks
 
 
@@ -210,3 +214,30 @@ def test_the_stream_and_the_report_say_when_a_run_has_too_many_tasks(
     assert head["has_skipped"] is is_cut
     _, _, report = site.get("/api/report", **{TOKEN_HEADER: site.access.token})
     assert (b"covers only the latest" in report) is is_cut
+
+
+def test_no_page_waits_for_a_cluster_that_is_gone(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write_history(tmp_path, task_count=1, engine_count=1)
+    left_behind = settings.connection_file(tmp_path, "", "client")
+    left_behind.parent.mkdir(exist_ok=True)
+    left_behind.touch()
+    monkeypatch.setattr(cluster_file, "read", lambda _: SimpleNamespace(is_running=False))
+    threads: SimpleQueue[threading.Thread] = SimpleQueue()
+    is_over = threading.Event()
+
+    def try_for_long(_: object) -> str:
+        threads.put(threading.current_thread())
+        is_over.wait(60)
+        return "nobody answers"
+
+    monkeypatch.setattr(live_state, "_client_of", try_for_long)
+    site = Site(tmp_path)
+    assert site.ask("task", id=f"{CLIENT}-0")["msg_id"] == f"{CLIENT}-0"
+    assert site.ask("overview")["absence"] == "no cluster is running"
+    attempt = threads.get()
+    assert attempt.name == "parallelz-connect"
+    assert attempt.is_alive()
+    is_over.set()
+    attempt.join()

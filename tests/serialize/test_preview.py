@@ -57,7 +57,7 @@ def test_arrays_and_tables_are_named() -> None:
     assert described(np.zeros((2, 3))) == "<array of f8, shape (2, 3)>"
     assert described(np.zeros((200, 300))) == "<array of f8, shape (200, 300)>"
     assert "DataFrame" in described(pd.DataFrame({"a": [1]}))
-    assert described(lambda x: x) == "<function or class>"
+    assert described(lambda x: x) == "<function <lambda>>"
 
 
 def test_a_long_or_deep_value_has_a_short_text() -> None:
@@ -86,3 +86,17 @@ def test_results_of_other_tasks_are_named() -> None:
 def test_garbage_is_told() -> None:
     assert describe_value(b"\x80\x05garbage").startswith("<cannot be shown: ")
     assert describe_call(b"") == [("", "<cannot be shown: IndexError>")]
+
+
+def test_objects_of_the_script_show_their_fields_and_run_no_code(tmp_path: Path) -> None:
+    path = tmp_path / "ran"
+
+    class Model:
+        def __init__(self) -> None:
+            self.rate, self._secret = 0.5, 1
+
+        def __setstate__(self, state: object) -> None:
+            path.touch()
+
+    assert described([Model(), Model]) == "[Model(rate=0.5), Model]"
+    assert not path.exists()

@@ -65,11 +65,14 @@ def _head(overview: Overview, rates: Rates) -> list[str]:
     engines = ", ".join(f"{states.count(s)} {s}" for s in dict.fromkeys(sorted(states)))
     counts = [f"{count:,} {state}" for state, count in task_counts(overview)._asdict().items()]
     rate = UNKNOWN if rates.tasks is None else _rate(rates.tasks)
+    started = f"{overview.controller_pid} was {'re' * overview.is_restarted}started"
     lines = [
         f"{counted(len(states), 'engine')}{f': {engines}' if engines else ''}",
         f"{rate} tasks/s: {', '.join(counts[:3])}",
-        f"since the controller {overview.controller_pid} was started: {', '.join(counts[3:])}",
+        f"since the controller {started}: {', '.join(counts[3:])}",
     ]
+    if overview.is_restarted:
+        lines.append("the progress lacks what had finished before that")
     if overview.trouble:
         lines.append(f"the history is not written: {overview.trouble}")
     return lines
@@ -132,6 +135,8 @@ def _progress_lines(overview: Overview) -> list[str]:
 def _bar(progress: Progress) -> str:
     filled = "#" * (BAR_WIDTH * progress.finished // progress.total)
     parts = [f"[{filled:.<{BAR_WIDTH}}] {progress.done:,} of {progress.total:,} done"]
+    if progress.is_lazy:
+        parts = [f"{progress.done:,} done of the {progress.total:,} read so far"]
     if progress.failed:
         parts.append(f"{progress.failed:,} failed")
     if progress.left_s is not None:

@@ -18,6 +18,7 @@ from parallelz.client.results.recorded import look_up, options_from, recorded_ta
 from parallelz.client.tasks import Jobs, ids_of, is_one
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import OpenCall
+from parallelz.client.wire.outgoing.outbox import with_items
 from parallelz.client.wire.outgoing.slicing import PreparedTask
 from parallelz.client.wire.pending.submission import Hold
 from parallelz.client.wire.queries import IDS_COUNT_MAX, Record, ask_recorder, records_of
@@ -62,6 +63,7 @@ def resubmit(connection: Connection, jobs: Jobs) -> AsyncResult:
     records = records_of(connection, task_ids, TASK_KEYS)
     definitions = _definitions_of(connection, records)
     options = [options_from(records[task_id]) for task_id in task_ids]
+    options = [each and with_items(each, None) for each in options]  # they are in no map now
     engine_ids = [_engines_of(connection, task_id, records[task_id]) for task_id in task_ids]
     holds = _inputs_of(connection, {i for each in options if each for i in each.inputs})
     payloads = _payloads_of(connection, records)

@@ -26,7 +26,7 @@ from parallelz.client.performance.trace import trace_of
 from parallelz.dashboard import logs
 from parallelz.dashboard.access import Access
 from parallelz.dashboard.live_state import LiveState, WatchedCluster
-from parallelz.dashboard.records import FOUND_COUNT, Records
+from parallelz.dashboard.records import FAILURES_COUNT_MAX, FOUND_COUNT, Records
 from parallelz.errors import ParallelzError, RemoteError
 from parallelz.protocol.states import STATES
 
@@ -120,6 +120,7 @@ def _shared(request: Request) -> Response:
         "COLORS": COLORS,
         "OTHERS": OTHERS,
         "FAILED_COLOR": FAILED_COLOR,
+        "FAILURES_COUNT_MAX": FAILURES_COUNT_MAX,
     }
     lines = [
         f"export const {name} = {msgspec.json.encode(value).decode()};"
@@ -158,7 +159,11 @@ def _past_run(request: Request, records: Records) -> PastRun:
 
 
 def _report(request: Request, records: Records, watch: LiveState) -> bytes:
-    report = report_about(_past_run(request, records), watch.engines())
+    run = _past_run(request, records)
+    from_s, to_s = _time(request, "from"), _time(request, "to")
+    if from_s is not None and to_s is not None:
+        run = records.as_visible(run, _number(request, "run") or 0, from_s, to_s)
+    report = report_about(run, watch.engines())
     return report.encode(errors="backslashreplace")
 
 

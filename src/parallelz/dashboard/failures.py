@@ -9,11 +9,12 @@ from typing import cast
 
 import msgspec
 
+from parallelz.client.performance import failed_items
 from parallelz.client.wire.queries import Record
 from parallelz.dashboard import map_indices
 from parallelz.protocol.causes import MESSAGE_LENGTH_MAX, Cause, cause_in, group_failures
 
-KEYS = (*map_indices.KEYS, "status", "ename", "evalue", "engine_id", "host", "completed")
+KEYS = (*map_indices.KEYS, *failed_items.KEYS, "engine_id", "host", "completed")
 EXAMPLES_COUNT_MAX = 5
 PLACES_COUNT_MAX = 5
 
@@ -36,6 +37,7 @@ class Failure(msgspec.Struct):
     engine_count: int
     host_count: int
     key: str
+    has_items: bool  # some are items of chunks, not whole tasks
 
 
 def group(records: Iterable[Record]) -> list[Failure]:
@@ -72,10 +74,11 @@ def _failure(cause: Cause, records: list[Record]) -> Failure:
         len(records),
         min(times_s, default=None),
         max(times_s, default=None),
-        [str(record["msg_id"]) for record in records[:EXAMPLES_COUNT_MAX]],
+        [*dict.fromkeys(str(record["msg_id"]) for record in records[:EXAMPLES_COUNT_MAX])],
         cast("list[tuple[int, int]]", engines.most_common(PLACES_COUNT_MAX)),
         cast("list[tuple[str, int]]", hosts.most_common(PLACES_COUNT_MAX)),
         len(engines),
         len(hosts),
         _key_of(cause),
+        any(record.get("offset") is not None for record in records),
     )

@@ -1,7 +1,8 @@
 """Finds the index of recorded tasks in their maps.
 
-The history does not name maps. The tasks of one have consecutive numbers and the same time of
-submission, function and label, so the index is the distance from the first such task.
+The options of a task say which items it has. Only a plain map sends none. Its tasks have
+consecutive numbers and the same time of submission, function and label, so the index is the
+distance from the first such task.
 """
 
 from __future__ import annotations
@@ -9,13 +10,14 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
+from parallelz.client.results.recorded import options_from
 from parallelz.client.wire.queries import Record
 from parallelz.ids import TaskId, number_of, session_of, task_id_of
 from parallelz.serialize.preview import chunk_length
 from parallelz.store.restored import frames_in
 
 CALL_KEYS = ("client_uuid", "submitted", "name", "label", "queue")
-KEYS = ("msg_id", *CALL_KEYS)
+KEYS = ("msg_id", *CALL_KEYS, "options", "tags", "digest")
 
 Find = Callable[..., list[Record]]
 """Finds records, like `Store.query`."""
@@ -39,13 +41,22 @@ def places_in_maps(records: Sequence[Record], find: Find) -> dict[object, MapPos
 
     Tasks are left out if they are not part of a map, or if the history may have lost its start.
     """
-    balanced = [record for record in records if record["queue"] == "balanced"]
+    places: dict[object, MapPosition] = {}
+    balanced = []
+    for record in records:
+        options = options_from(record)
+        if options is not None and options.items is not None:
+            items = options.items.of(_number(record))
+            places[record["msg_id"]] = MapPosition(items.start, len(items))
+        elif options is not None and options.saved is not None:
+            places[record["msg_id"]] = MapPosition(options.saved[1], 1)
+        elif record["queue"] == "balanced" and record["digest"]:  # a full history deletes both
+            balanced.append(record)
     # One query for all tasks finds the single calls, which need no separate query.
     beside = [_beside(record, step) for record in balanced for step in (-1, 1)]
-    neighbours = find({"msg_id": {"$in": beside}}, KEYS) if beside else []
+    neighbours = find({"msg_id": {"$in": beside}}, CALL_KEYS) if beside else []
     calls = {record["msg_id"]: _call(record) for record in neighbours}
     starts: dict[tuple[object, ...], tuple[int, int] | None] = {}
-    places: dict[object, MapPosition] = {}
     for record in balanced:
         call = _call(record)
         if not any(calls.get(_beside(record, step)) == call for step in (-1, 1)):
@@ -58,6 +69,12 @@ def places_in_maps(records: Sequence[Record], find: Find) -> dict[object, MapPos
                 (_number(record) - first) * (size or 1), size
             )
     return places
+
+
+def cell_of(record: Record, place: MapPosition | None) -> str:
+    """Return the names that a single cell of a sweep has on its named axes, or else ""."""
+    items = (options := options_from(record)) and options.items
+    return items.cell_text(place.item) if items and place and place.chunksize == 1 else ""
 
 
 def _start(call: tuple[object, ...], find: Find) -> tuple[int, int] | None:

@@ -10,30 +10,33 @@ import contextlib
 import re
 import threading
 import time
-from collections.abc import Mapping, Sequence
-from functools import partial
+from collections.abc import Callable, Mapping, Sequence
+from functools import cache, partial
+from itertools import islice
 from typing import cast
 
 import msgspec
 
 from parallelz import settings
+from parallelz.client.performance.failed_items import HAS_FAILURES, failures_in
 from parallelz.client.performance.past_run import KEYS as PAST_KEYS
-from parallelz.client.performance.past_run import PastRun, run_of
+from parallelz.client.performance.past_run import PastEngine, PastRun, run_of
 from parallelz.client.performance.remote_history import RemoteEndedTasks, RemoteHistory
 from parallelz.client.state import Story, story, why
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.queries import Record, ask_recorder, known_records
+from parallelz.client.wire.queries import Record, ask_recorder, ask_state, known_records
 from parallelz.dashboard.failures import KEYS, Failure, group, members
 from parallelz.dashboard.live_state import LiveState, WatchedCluster
-from parallelz.dashboard.map_indices import places_in_maps
+from parallelz.dashboard.map_indices import MapPosition, cell_of, places_in_maps
 from parallelz.dashboard.stream import COLUMNS, TASKS_KEPT_MAX, TaskStream
 from parallelz.errors import ParallelzError, RemoteError
-from parallelz.ids import TaskId
+from parallelz.ids import Digest, TaskId
 from parallelz.launch import cluster_file
 from parallelz.protocol.answers import StoryLine
+from parallelz.protocol.first_errors import FAILED_ITEM, failed_items_in
 from parallelz.protocol.messages import TaskOptions
 from parallelz.protocol.states import FAILED, WAITING, step_text
-from parallelz.serialize.preview import describe_call, describe_value
+from parallelz.serialize.preview import Pickled, describe_call, describe_items, describe_value
 from parallelz.store.interface import RecordedRun, StoreError
 from parallelz.store.query import LARGE_KEYS, USUAL_KEYS
 from parallelz.store.restored import frames_in
@@ -46,14 +49,16 @@ ENDED = "ended"  # the last state in the story of a task
 SUBMITTED = "submitted"
 FAILURES_COUNT_MAX = 20_000
 ASKED_COUNT_MAX = 20_000  # tasks in one query to a recorder, which does nothing else then
+LISTED_BYTES_MAX = 64 * 1024  # of the arguments of a task in a list
+ITEMS_SHOWN_MAX = 100  # failed ones, on the page of their chunk
 FOUND_KEYS = (
     *("msg_id", "name", "label", "status", "submitted", "started", "completed", "engine_id"),
-    *("host", "error", "retries"),
+    *("host", "error", "retries", "traceback"),
 )
 SEARCHED_KEYS = ("name", "label", "error", "msg_id", "host")
 ONE_KEYS = (
     *(set(USUAL_KEYS) - {"outputs"}),
-    *("options", "payload", "payload_frames", "data", "frames"),
+    *("digest", "options", "payload", "payload_frames", "data", "frames"),
 )
 
 
@@ -183,13 +188,27 @@ class Records:
         """
         query: dict[str, object] = {}
         if text := text.strip():
+            pattern = re.escape(text)
+            in_chunk = {"$exists": True, "$regex": f"(?i){FAILED_ITEM}[^\\n]*{pattern}"}
             query["$or"] = [
-                {key: {"$regex": f"(?i){re.escape(text)}"}} for key in SEARCHED_KEYS
+                *({key: {"$regex": f"(?i){pattern}"}} for key in SEARCHED_KEYS),
+                {"traceback": in_chunk},
             ]
-        if status != "all":
+        if status == FAILED:
+            query["$and"] = [HAS_FAILURES]
+        elif status != "all":
             query["status"] = {"$ne": PENDING} if status == ENDED else status
         self.hasten()
-        return self._find(query, FOUND_KEYS, count, run)
+        found = self._find(query, FOUND_KEYS, count, run)
+        states = self._states([each["msg_id"] for each in found if each["status"] == PENDING])
+        return [_listed(each, states.get(each["msg_id"]), text) for each in found]
+
+    def _states(self, task_ids: list[TaskId]) -> dict[TaskId, str]:
+        """Return which tasks are running, queued or waiting; the history cannot tell."""
+        if not task_ids or (connection := self._watch.connection()) is None:
+            return {}
+        states = ask_state(connection, list[str], "states", task_ids)
+        return dict(zip(task_ids, states, strict=True))
 
     def failures(self, run: int) -> list[Failure]:
         """Return the failed tasks grouped by cause, the most frequent first.
@@ -206,12 +225,49 @@ class Records:
         records = members(self._failed(run), key)
         listed = records[:count]
         places = places_in_maps(listed, self._history().query)
-        tasks = [{**record, "place": places.get(record["msg_id"])} for record in listed]
+        arguments = self._arguments(listed)
+        tasks = []
+        for record in listed:
+            task_id, offset = record["msg_id"], record["offset"]
+            place = _place_of_item(places.get(task_id), offset)
+            more = {
+                "cell": cell_of(record, place),
+                "arguments": arguments.get((task_id, offset)),
+            }
+            shown = {k: v for k, v in record.items() if k not in (*LARGE_KEYS, "traceback")}
+            tasks.append({**shown, **more, "place": place})
         return {"count": len(records), "tasks": tasks}
 
     def _failed(self, run: int) -> list[Record]:
+        """Return the latest failures of tasks, and of items in chunks, the latest first."""
         self.hasten()
-        return self._find({"status": FAILED}, KEYS, FAILURES_COUNT_MAX, run)
+        found = self._find(HAS_FAILURES, KEYS, FAILURES_COUNT_MAX, run)
+        parts = ([*islice(failures_in(each), FAILURES_COUNT_MAX)] for each in found)
+        return [*islice((each for part in parts for each in part[::-1]), FAILURES_COUNT_MAX)]
+
+    def _arguments(self, failures: Sequence[Record]) -> dict[tuple[object, int | None], str]:
+        """Return the small arguments of failures as a line each, by task id and offset."""
+        offsets: dict[object, list[int | None]] = {}
+        for each in failures:
+            offsets.setdefault(each["msg_id"], []).append(each["offset"])
+        query = {"msg_id": {"$in": [*offsets]}, "payload_bytes": {"$lte": LISTED_BYTES_MAX}}
+        keys = ("digest", "payload", "payload_frames")
+        function = cache(self._function)
+        lines: dict[tuple[object, int | None], str] = {}
+        for record in self._history().query(query, keys) if offsets else ():
+            data, frames = record["payload"] or b"", frames_in(record["payload_frames"])
+            if data or frames:
+                wanted = offsets[task_id := record["msg_id"]]
+                texts = describe_items(
+                    data, frames, wanted, partial(function, record["digest"])
+                )
+                lines |= {(task_id, k): text for k, text in zip(wanted, texts, strict=True)}
+        return lines
+
+    def _function(self, digest: Digest | None) -> Pickled | None:
+        """Return a task's pickled function, which names the classes of its arguments."""
+        found = self._history().functions([digest]) if digest else []
+        return (found[0].data, found[0].frames) if found else None
 
     def past_run(
         self, run: int, from_s: float | None, to_s: float | None, function: str
@@ -234,6 +290,18 @@ class Records:
         found = self._find(query, PAST_KEYS, TASKS_KEPT_MAX + 1, run)
         latest = run_of(found[:TASKS_KEPT_MAX], changes)
         return latest._replace(is_truncated=len(found) > TASKS_KEPT_MAX)
+
+    def as_visible(self, run: PastRun, number: int, from_s: float, to_s: float) -> PastRun:
+        """Give the tasks between two times the span and the engines that the page shows."""
+        stream = self.stream(number)
+        stream.update()
+        known = {engine.uuid: engine for engine in run.engines}
+        engines = dict(run.engines)
+        for change, presence in stream.presences().items():
+            idle = PastEngine(change.engine_uuid, change.engine_id, "")
+            if presence.within_s(from_s, to_s):
+                engines[known.get(change.engine_uuid, idle)] = presence
+        return run._replace(start_s=from_s, end_s=to_s, engines=engines)
 
     # -- one task --------------------------------------------------------------------------
 
@@ -259,7 +327,9 @@ class Records:
         more = {"story": lines, "why": cause}
         if record is not None:
             place = places_in_maps([record], self._history().query).get(task_id)
-            return {**_legible(record), **more, "place": place}
+            shown = _legible(record, partial(self._function, record["digest"]))
+            shown |= _failed_items(record, place)
+            return {**shown, **more, "place": place, "cell": cell_of(record, place)}
         if not steps:
             return None
         # The cluster keeps no history.
@@ -282,7 +352,34 @@ def _begins_late(first: StoryLine) -> bool:
     return first.start == WAITING and first.cause != SUBMITTED
 
 
-def _legible(record: Record) -> dict[str, object]:
+def _listed(record: Record, state: str | None, text: str) -> Record:
+    """Return a task for the search page. Of a chunk's errors, prefer one with `text`."""
+    shown = {**record, "state": state, "traceback": None}
+    if record["status"] == "ok" and (errors := failed_items_in(record["traceback"] or "")):
+        lines = [f"{each.ename}: {each.evalue}" for each in errors]
+        line = next((each for each in lines if text.lower() in each.lower()), lines[0])
+        shown |= {"error": line, "failed_count": len(errors)}
+    return shown
+
+
+def _place_of_item(chunk: MapPosition | None, offset: int | None) -> MapPosition | None:
+    if chunk is None or offset is None:
+        return chunk
+    return MapPosition(chunk.item + offset, 1) if chunk.chunksize else None
+
+
+def _failed_items(record: Record, place: MapPosition | None) -> dict[str, object]:
+    """Return the errors among the results of a chunk, for the page about it."""
+    if record["status"] != "ok" or not (errors := failed_items_in(record["traceback"] or "")):
+        return {}
+    listed = [
+        (_place_of_item(place, each.item), f"{each.ename}: {each.evalue}")
+        for each in errors[:ITEMS_SHOWN_MAX]
+    ]
+    return {"failed_count": len(errors), "failed": listed, "traceback": errors[0].traceback}
+
+
+def _legible(record: Record, function: Callable[[], Pickled | None]) -> dict[str, object]:
     """Return a task's record for display, with its arguments and result described as text.
 
     The pickles are not loaded for that, because loading one could run code.
@@ -293,7 +390,7 @@ def _legible(record: Record) -> dict[str, object]:
     shown["inputs"] = inputs
     data, frames = record["payload"] or b"", frames_in(record["payload_frames"])
     if data or frames:
-        shown["arguments"] = describe_call(data, frames, inputs)
+        shown["arguments"] = describe_call(data, frames, inputs, function)
     data, frames = record["data"] or b"", frames_in(record["frames"])
     if record["status"] == "ok" and (data or frames):
         shown["result"] = describe_value(data, frames)

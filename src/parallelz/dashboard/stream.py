@@ -24,7 +24,7 @@ from typing import Any
 
 import msgspec
 
-from parallelz.client.performance.past_run import presence_of
+from parallelz.client.performance.past_run import Presence, presence_of
 from parallelz.ids import TaskId, number_of, session_of
 from parallelz.store.interface import EngineChange
 from parallelz.store.rows import Row
@@ -124,6 +124,18 @@ class TaskStream:
                 if name in self._durations
             }
 
+    def presences(self) -> dict[EngineChange, Presence]:
+        """Return when each engine that has run a task was part of the cluster."""
+        with self._lock:
+            return self._presences()
+
+    def _presences(self) -> dict[EngineChange, Presence]:
+        return {
+            each: presence_of(each, self._first_task_s[each.engine_id])
+            for each in self._changes
+            if each.engine_id in self._first_task_s
+        }
+
     def encode(self, after: int) -> bytes:
         """Return the tasks from position `after` on: a JSON header, then binary columns.
 
@@ -146,11 +158,8 @@ class TaskStream:
                 "left_out": self._first,
                 "has_skipped": self._has_skipped(),
                 **{kind: list(numbers) for kind, numbers in self._names.items()},
-                "presence": {  # JSON has null for the infinities
-                    each.engine_id: presence_of(each, self._first_task_s[each.engine_id])
-                    for each in self._changes
-                    if each.engine_id in self._first_task_s
-                },
+                # JSON has null for the infinities.
+                "presence": {each.engine_id: when for each, when in self._presences().items()},
             }
         text = msgspec.json.encode(head)
         text += b" " * (-(len(text) + 4) % 8)

@@ -91,9 +91,9 @@ class Queue(msgspec.Struct, frozen=True):
 
 
 class Progress(msgspec.Struct, frozen=True):
-    """How many tasks of one function or one map are done, failed, aborted or running.
+    """How many calls of one function or one map are done, failed, aborted or running.
 
-    See `protocol.states`.
+    Each item of a chunk counts. See `protocol.states`.
     """
 
     function: str
@@ -102,10 +102,11 @@ class Progress(msgspec.Struct, frozen=True):
     failed: int
     aborted: int
     running: int
-    elapsed_s: float | None  # since the first one started; None: none has
+    elapsed_s: float | None  # without pauses between maps; None: none has started
     left_s: float | None  # None: unknown, or none is running
     label: str = ""  # of a map
     first_id: str = ""  # of a map: the id of its first task
+    is_lazy: bool = False  # `total` has only the items that an imap has read so far
 
     @property
     def finished(self) -> int:
@@ -198,6 +199,9 @@ class Overview(msgspec.Struct, frozen=True):
     # If tasks wait that idle engines cannot serve: the fewest new engines that would help.
     step_count: int = 0
     is_outgrown: bool = False  # a task cannot run at all without these
+    # What to add to `ended_counts` so that each item of a chunk counts.
+    chunk_counts: dict[str, int] = {}
+    is_restarted: bool = False  # the counts lack what has ended under an earlier controller
 
 
 class Frame(msgspec.Struct, frozen=True, array_like=True):

@@ -1,7 +1,8 @@
 """Counts the tasks of each function and each map, for progress bars.
 
 The counts change once per message or batch, not once per task, and reading them takes the same
-time however many tasks there are. They start at zero when the controller starts.
+time however many tasks there are. They start at zero when the controller starts. Each item of a
+chunk counts, as it does for the client.
 """
 
 from __future__ import annotations
@@ -12,8 +13,16 @@ from itertools import islice
 
 from parallelz.ids import SessionId, task_id_of
 from parallelz.protocol.answers import Progress
-from parallelz.protocol.messages import SubmitMap, SubmitMessage, SubmitTask
-from parallelz.protocol.states import ABORTED, DONE, FAILED, by_state
+from parallelz.protocol.messages import (
+    MapItems,
+    SubmitMap,
+    SubmitMessage,
+    SubmitTask,
+    TaskFinished,
+    TaskOptions,
+)
+from parallelz.protocol.states import ABORTED, DONE, FAILED, by_state, is_failure
+from parallelz.scheduler.events import EndBatch
 from parallelz.structures.lru import LRU
 
 SHOWN_COUNT_MAX = 30  # unfinished functions, and as many finished ones; the same for maps
@@ -37,10 +46,12 @@ class Tally:
         self.parent = parent
         self.label = ""
         self.first_id = ""
+        self.is_lazy = False  # its total is not known yet
         self.total = 0
         self.left_count = 0
         self.ended: dict[str, int] = {}  # by status
         self.began_s: float | None = None  # None: no task has reached an engine yet
+        self.earlier_s: float | None = None  # how long its tasks took before the latest pause
         self.last_s = 0.0  # when a task last finished
         # A time, and how many tasks had finished by then. The rate is measured from `mark`.
         self.mark = self.next_mark = (0.0, 0)
@@ -83,8 +94,9 @@ class Tallies:
         self._unfinished_maps: dict[Tally, None] = {}
         self._finished_functions: dict[Tally, None] = {}  # the latest last
         self._finished_maps: deque[Tally] = deque(maxlen=SHOWN_COUNT_MAX)
-        # The latest map of each client, with its `submitted_s`.
-        self._latest_maps: LRU[SessionId, tuple[float, Tally]] = LRU(FUNCTIONS_KEPT_MAX)
+        # By their clients, and when they began.
+        self._latest_maps: LRU[tuple[SessionId, float], Tally] = LRU(FUNCTIONS_KEPT_MAX)
+        self.chunk_counts: Counter[str] = Counter()  # see `Overview`
 
     def add(
         self,
@@ -93,6 +105,7 @@ class Tallies:
         number: int,
         count: int,
         message: SubmitMessage | None = None,
+        options: TaskOptions | None = None,
     ) -> Tally:
         """Count `count` new tasks from `number` on; return the tally to pass to `finish`.
 
@@ -100,17 +113,24 @@ class Tallies:
         ----------
         message
             Their submission. None: they were restored, and only count for their function.
+        options
+            Theirs, unless they are those of `message`.
         """
+        options = options or (message and message.options)
+        if (items := options and options.items) is not None and items.size > 1:
+            count = len(items.of(number, count))
         tally = self._functions.get(function)
         if tally is None:
             tally = self._functions[function] = Tally(function)
         part = None
-        if message is not None and _may_be_of_map(message):
-            part = self._map_of(tally, client, number, message)
+        if message is not None and (items is not None or _may_be_of_map(message)):
+            map_s = message.submitted_s if items is None else items.map_s
+            part = self._map_of(tally, (client, map_s), number, options)
         if not tally.left_count:
             self._finished_functions.pop(tally, None)
             self._unfinished_functions[tally] = None
-            if part is None or part.began_s is None:
+            if tally.began_s is not None and (part is None or part.began_s is None):
+                tally.earlier_s = (tally.earlier_s or 0.0) + tally.last_s - tally.began_s
                 tally.began_s = None  # the pause before these tasks does not count
         tally.total += count
         tally.left_count += count
@@ -123,23 +143,53 @@ class Tallies:
         return part
 
     def _map_of(
-        self, parent: Tally, client: SessionId, number: int, message: SubmitMessage
+        self,
+        parent: Tally,
+        key: tuple[SessionId, float],
+        number: int,
+        options: TaskOptions | None,
     ) -> Tally:
         """Return the progress counts of the map to which a message belongs, which may be new.
 
-        All messages of a map have the same time of submission. `parent` has the counts of the
+        `key` has its client and the time of its beginning. `parent` has the counts of the
         function, and `number` is that of the message's first task.
         """
-        submitted_s, tally = self._latest_maps.get(client, (0.0, None))
-        if tally is not None and tally.parent is parent and submitted_s == message.submitted_s:
+        tally = self._latest_maps.get(key)
+        if tally is not None and tally.parent is parent:
             if not tally.left_count and tally in self._finished_maps:
                 self._finished_maps.remove(tally)  # the engines were faster than the client
             return tally
         tally = Tally(parent.function, parent)
-        tally.first_id = task_id_of(client, number)
-        tally.label = "" if message.options is None else message.options.label
-        self._latest_maps.put(client, (message.submitted_s, tally))
+        tally.first_id = task_id_of(key[0], number)
+        if options is not None:
+            tally.label = options.label
+            tally.is_lazy = options.items is not None and options.items.is_lazy
+        self._latest_maps.put(key, tally)
         return tally
+
+    def finish_items(
+        self,
+        tally: Tally,
+        items: MapItems,
+        ended: EndBatch,
+        said: TaskFinished | None,
+        now_s: float,
+    ) -> None:
+        """Like `finish`, for tasks that may be chunks. `said` is the result of a single one."""
+        status, count = ended.status, len(items.of(ended.number, ended.count))
+        counts: dict[str, int] = {status: count}
+        if status == "ok" and said is not None and said.outputs is not None:
+            failed_count = len(said.outputs.failed_items)
+            counts = {"ok": count - failed_count, "error": failed_count}
+        elif is_failure(status) and not items.returns_exceptions:  # one error ends a chunk
+            ok_count = max(said.error.item, 0) if said and said.error else 0
+            left_count = count - ok_count - ended.count
+            counts = {"ok": ok_count, status: ended.count, "aborted": left_count}
+        self.chunk_counts[status] -= ended.count
+        for how, each in counts.items():
+            if each:
+                self.chunk_counts[how] += each
+                self.finish(tally, how, each, now_s)
 
     def finish(self, tally: Tally, status: str, count: int, now_s: float) -> None:
         """Advance the progress bar `tally` by `count` tasks that have ended with `status`.
@@ -186,6 +236,9 @@ class Tallies:
         for tally, own_s in left_s.items():  # a function lasts as long as its slowest map
             if tally.parent is not None and own_s is not None:
                 left_s[tally.parent] = max(left_s[tally.parent] or 0.0, own_s)
+        for tally in counts:  # nobody knows how many items an imap has yet to read
+            if tally.is_lazy and tally.parent is not None:
+                left_s[tally] = left_s[tally.parent] = None
 
         def shown(unfinished: dict[Tally, None], finished: Iterable[Tally]) -> list[Progress]:
             # Running ones are shown even if they are not among the oldest.
@@ -216,6 +269,9 @@ def _may_be_of_map(message: SubmitMessage) -> bool:
 def _progress(tally: Tally, running_count: int, left_s: float | None, now_s: float) -> Progress:
     ended = by_state(tally.ended)
     end_s = now_s if tally.left_count else tally.last_s
+    elapsed_s = tally.earlier_s
+    if tally.began_s is not None:
+        elapsed_s = (elapsed_s or 0.0) + end_s - tally.began_s
     return Progress(
         tally.function,
         tally.total,
@@ -223,8 +279,9 @@ def _progress(tally: Tally, running_count: int, left_s: float | None, now_s: flo
         ended[FAILED],
         ended[ABORTED],
         running_count,
-        None if tally.began_s is None else end_s - tally.began_s,
+        elapsed_s,
         left_s,
         tally.label,
         tally.first_id,
+        tally.is_lazy,
     )

@@ -170,6 +170,15 @@ def is_running(scheduler: Scheduler, task_id: TaskId) -> bool:
     return scheduler.roster.engines[batch.engine_id].current is batch and batch.id == task_id
 
 
+def live_state(scheduler: Scheduler, task_id: TaskId) -> str:
+    """Return whether a task is running, queued or waiting; "" if it has ended or is unknown."""
+    if (batch := scheduler.tasks.find(task_id)) is None:
+        return ""
+    if batch.state is TaskState.WAITING:
+        return WAITING
+    return RUNNING if is_running(scheduler, task_id) else QUEUED
+
+
 def _why_over(scheduler: Scheduler, task_id: TaskId, now_s: float) -> str:
     lines = scheduler.board.story(task_id)
     if lines and lines[-1].finish is TaskState.ENDED:

@@ -2,18 +2,19 @@
 
 A pickle names functions to call while it is loaded, so loading an untrusted one runs untrusted
 code. Here every name in a pickle becomes a `Thing`, which only records how it was called.
-Numbers, strings and containers look as usual, other objects are shown by class name, and none
-of the user's modules is imported.
+Numbers, strings and containers look as usual, other objects show their class and fields, and
+none of the user's modules is imported.
 """
 
 from __future__ import annotations
 
+import contextlib
 import datetime
 import decimal
 import io
 import pickle
 import struct
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from parallelz.serialize.inputs import take
@@ -23,7 +24,19 @@ from parallelz.serialize.writable_arrays import WRITABLE
 ITEMS_COUNT_MAX = 20  # of each container
 TEXT_LENGTH_MAX = 500  # of each string
 LENGTH_MAX = 4000  # of a description
+LINE_LENGTH_MAX = 200  # of the arguments in a list of tasks
 DEPTH_MAX = 6
+
+Pickled = tuple[bytes, Sequence[bytes]]
+"""The data and the frames of a payload."""
+
+ReadFunction = Callable[[], Pickled | None]
+"""Returns a task's pickled function, which brings the script's classes for its arguments."""
+
+_ERRORS = (
+    *(pickle.UnpicklingError, struct.error, EOFError, RecursionError, MemoryError),
+    *(ValueError, TypeError, AttributeError, LookupError, ArithmeticError),
+)
 
 _PLAIN = {  # harmless, whatever their arguments are
     ("builtins", "complex"): complex,
@@ -47,9 +60,12 @@ class Thing:
         Name of the function or class.
     given
         The arguments of the call that created the object.
+    state
+        What was to be filled in afterwards, such as its attributes.
     """
 
     name = ""
+    state: object = None
     given: tuple[object, ...]
 
     def __new__(cls, *args: object, **kwargs: object) -> Thing:
@@ -60,7 +76,7 @@ class Thing:
     def __init__(self, *args: object, **kwargs: object) -> None:
         """Do nothing, so that previewing a pickle runs none of the real object's code.
 
-        This method also serves as `__setstate__`, `__setitem__`, `append`, `extend` and `add`,
+        This method also serves as `__setitem__`, `append`, `extend` and `add`,
         with which pickle fills an object. `__new__` has recorded the arguments already.
         """
 
@@ -68,15 +84,20 @@ class Thing:
         """Return another placeholder of the same name, which records these arguments."""
         return type(self)(*args)
 
-    __setstate__ = __setitem__ = append = extend = add = __init__
+    def __setstate__(self, state: object) -> None:
+        self.state = state
+
+    __setitem__ = append = extend = add = __init__
 
 
 class _Reader(pickle.Unpickler):
     def __init__(
-        self, file: io.BytesIO, buffers: Iterable[memoryview], inputs: Sequence[str]
+        self, pickled: Pickled, inputs: Sequence[str] = (), function: ReadFunction | None = None
     ) -> None:
-        super().__init__(file, buffers=buffers)
-        self._inputs = inputs
+        stream, buffers = pickle_in(*pickled)
+        super().__init__(io.BytesIO(stream), buffers=buffers)
+        self._inputs, self._function = inputs, function
+        self._brought: dict[bytes, bytes] = {}  # the pickles of classes, by their digests
         self._things: dict[tuple[str, str], type] = {}
 
     def find_class(self, module: str, name: str) -> Any:  # noqa: ANN401 - as in pickle
@@ -86,9 +107,28 @@ class _Reader(pickle.Unpickler):
         key = (module, name)
         if key == (take.__module__, take.__name__):
             return self._input
+        if module.startswith("parallelz.serialize.") and name in _OWN:
+            return getattr(self, _OWN[name])
         if key not in self._things:
-            self._things[key] = type("Thing", (Thing,), {"name": name})
+            self._things[key] = _class_named(name)
         return self._things[key]
+
+    def _made_class(self, _id: str, _make: object, made_of: Sequence[object]) -> type:
+        return _class_named(made_of[1])
+
+    def _bring(self, digest: bytes, data: bytes) -> None:
+        self._brought[digest] = data
+
+    def _class_of(self, _id: str, digest: bytes, data: bytes | None = None) -> object:
+        if data is None and digest not in self._brought and self._function is not None:
+            pickled, self._function = self._function(), None
+            self._brought |= _classes_in(pickled)
+        found = _read(data or self._brought.get(digest, b""), ())[0]
+        return found if isinstance(found, type) else _class_named("object")
+
+    def _name_function(self, function: object, state: Sequence[object]) -> None:
+        if isinstance(function, Thing):
+            function.name, function.given = f"function {state[0]}", ()
 
     def _input(self, first: int, count: int, _: object) -> Thing:
         thing, task_ids = Thing(), self._inputs[first : first + count]
@@ -101,6 +141,32 @@ class _Reader(pickle.Unpickler):
         return Thing(pid)
 
 
+# How functions and classes of the script are pickled, and what stands in for that here.
+_OWN = {
+    "_make": "_made_class",
+    "bring": "_bring",
+    "_class_of": "_class_of",
+    "_set_function": "_name_function",
+}
+
+
+def _class_named(name: object) -> type:
+    return type("Thing", (Thing,), {"name": name if isinstance(name, str) else "object"})
+
+
+def _classes_in(function: Pickled | None) -> dict[bytes, bytes]:
+    """Return the pickled classes that a function brings in one of its wrappers."""
+    while function is not None:
+        match _read(*function)[0]:
+            case Thing(name="_WithClasses", given=(list(classes), *_)):
+                return dict(classes)
+            case Thing(given=(*_, bytes(data), list(frames))):
+                function = data, frames
+            case _:
+                break
+    return {}
+
+
 def describe_value(data: bytes, frames: Sequence[bytes] = ()) -> str:
     """Return a short text that shows a pickled value, without running any of its code.
 
@@ -111,14 +177,52 @@ def describe_value(data: bytes, frames: Sequence[bytes] = ()) -> str:
 
 
 def describe_call(
-    data: bytes, frames: Sequence[bytes] = (), inputs: Sequence[str] = ()
+    data: bytes,
+    frames: Sequence[bytes] = (),
+    inputs: Sequence[str] = (),
+    function: ReadFunction | None = None,
 ) -> list[tuple[str, str]]:
     """Return the names and descriptions of a task's arguments.
 
     The name of a positional argument is "". An argument of a map with several items per task is
     the list of its items. `inputs` are the ids of the tasks whose results are arguments.
     """
-    value, trouble = _read(data, frames, inputs)
+    arguments, trouble = _arguments_in(*_read(data, frames, inputs, function))
+    each = max(LENGTH_MAX // max(len(arguments), 1), 100)
+    shown = [(name, _clipped(_text(value, DEPTH_MAX), each)) for name, value in arguments]
+    return [("", trouble)] if trouble else shown[:ITEMS_COUNT_MAX]
+
+
+def describe_items(
+    data: bytes,
+    frames: Sequence[bytes],
+    offsets: Iterable[int | None],
+    function: ReadFunction | None = None,
+) -> list[str]:
+    """Return a line with the arguments of each of these items of a chunk; None: of the task.
+
+    It is "" if they cannot be shown.
+    """
+    arguments, _ = _arguments_in(*_read(data, frames, (), function))
+    lines = []
+    for offset in offsets:
+        own = [each for each in arguments if each[0] != "<stream>"]
+        if offset is not None:
+            own = [("", _item(value, offset)) for name, value in own if name == "items"]
+        texts = (f"{name}{'=' * bool(name)}{_text(value, DEPTH_MAX)}" for name, value in own)
+        lines.append(_clipped(", ".join(texts), LINE_LENGTH_MAX))
+    return lines
+
+
+def _item(column: object, offset: int) -> object:
+    if isinstance(column, list | tuple | range):
+        with contextlib.suppress(IndexError):
+            return column[offset]
+    return _class_named(f"item {offset} of {_text(column, 1)}")
+
+
+def _arguments_in(value: object, trouble: str) -> tuple[list[tuple[str, object]], str]:
+    """Return the names and values of the arguments in a call, or else why there are none."""
     match value:
         case (int(kind), (*call, _), _) if kind == JOINT:
             value = call
@@ -129,14 +233,9 @@ def describe_call(
                 kind, args = PLAIN, args[2:]
             if kind & SEEDED and len(args) > 1:
                 kind, args, kwargs["<stream>"] = kind ^ SEEDED, args[:-2], args[-2]
-            names = [*("" for _ in args), *map(str, kwargs)]
-            if kind >= CHUNK:
-                names = [name or "items" for name in names]
-            values = [*args, *kwargs.values()]
-            each = max(LENGTH_MAX // max(len(values), 1), 100)
-            shown = [_clipped(_text(value, DEPTH_MAX), each) for value in values]
-            return list(zip(names, shown, strict=True))[:ITEMS_COUNT_MAX]
-    return [("", trouble or "it is not in the usual form")]
+            names = [*("items" if kind >= CHUNK else "" for _ in args), *map(str, kwargs)]
+            return [*zip(names, [*args, *kwargs.values()], strict=True)], ""
+    return [], trouble or "it is not in the usual form"
 
 
 def chunk_length(data: bytes, frames: Sequence[bytes] = ()) -> int | None:
@@ -157,15 +256,14 @@ def chunk_length(data: bytes, frames: Sequence[bytes] = ()) -> int | None:
 
 
 def _read(
-    data: bytes, frames: Sequence[bytes], inputs: Sequence[str] = ()
+    data: bytes,
+    frames: Sequence[bytes],
+    inputs: Sequence[str] = (),
+    function: ReadFunction | None = None,
 ) -> tuple[object, str]:
     try:
-        pickled, buffers = pickle_in(data, frames)
-        return _Reader(io.BytesIO(pickled), buffers, inputs).load(), ""
-    except (
-        *(pickle.UnpicklingError, struct.error, EOFError, RecursionError, MemoryError),
-        *(ValueError, TypeError, AttributeError, LookupError, ArithmeticError),
-    ) as error:
+        return _Reader((data, frames), inputs, function).load(), ""
+    except _ERRORS as error:
         return None, f"<cannot be shown: {type(error).__name__}>"
 
 
@@ -202,8 +300,17 @@ def _thing_text(thing: Thing, depth: int) -> str:
             return f"<{_text(kind, 0)}>"
         case name, given if given and depth:
             return f"{name}({', '.join(_some(given, depth))})"
+        case name, _ if depth and (fields := _fields_in(thing.state)):
+            return f"{name}({', '.join(_some(fields, depth, are_named=True))})"
         case name, _:
             return f"<{name}>"
+
+
+def _fields_in(state: object) -> dict[str, object]:
+    """Return the public attributes in the state of an object, also those in its slots."""
+    parts = state if isinstance(state, tuple) else (state,)
+    pairs = (pair for part in parts if isinstance(part, dict) for pair in part.items())
+    return {key: value for key, value in pairs if isinstance(key, str) and key[:1] != "_"}
 
 
 def _container_text(value: Any, depth: int) -> str:  # noqa: ANN401 - a container
@@ -216,14 +323,16 @@ def _container_text(value: Any, depth: int) -> str:  # noqa: ANN401 - a containe
     return f"{left}{', '.join(_some(value, depth))}{comma}{right}"
 
 
-def _some(items: Any, depth: int) -> Iterator[str]:  # noqa: ANN401 - a container
+def _some(items: Any, depth: int, *, are_named: bool = False) -> Iterator[str]:  # noqa: ANN401
     length = 0
     for number, item in enumerate(items):
         if number == ITEMS_COUNT_MAX or length > LENGTH_MAX:
             yield f"... {len(items) - number:,} more"
             return
         text = _text(item, depth - 1)
-        if isinstance(items, Mapping):
+        if are_named:
+            text = f"{_clipped(item, TEXT_LENGTH_MAX)}={_text(items[item], depth - 1)}"
+        elif isinstance(items, Mapping):
             text = f"{text}: {_text(items[item], depth - 1)}"
         length += len(text)
         yield text

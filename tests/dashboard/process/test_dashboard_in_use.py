@@ -251,3 +251,74 @@ def test_a_running_task_is_found_and_shows_its_output_so_far(
     assert (unit, state) == ("s", "done")
     assert float(number) > before_s - 0.05  # it is rounded
     page.keep_picture("task-input")
+
+
+def test_the_failed_items_of_chunks_are_on_all_pages(page: Page, rc: Client, url: str) -> None:
+    def calibrate(frame: int) -> int:
+        if frame % 10 == 7:
+            raise ValueError(f"frame {frame} is saturated")
+        return frame
+
+    lv = rc.load_balanced_view()
+    lv.map_sync(calibrate, range(200), chunksize=20, return_exceptions=True)
+    page.go(url)
+    page.wait_for_text("180 of 200 done · 20 failed")
+    page.wait_for("/20\\s+ValueError in \\S*calibrate/.test(document.body.innerText)")
+    page.keep_picture("chunks-now")
+    page.click("nav a[href$=failures]")
+    page.wait_for_text("List all 20 items")
+    page.keep_picture("chunks-failures")
+    page.run(
+        "[...document.querySelectorAll('a.all')].find(a => /20 items/.test(a.text)).click()"
+    )
+    page.wait_for_text("20 items of")
+    cells = "[...document.querySelectorAll('td:first-child')].map(td => +td.textContent)"
+    assert page.run(cells) == list(range(7, 200, 10))
+    page.keep_picture("chunks-group")
+    page.go(f"{url}&page=search&text=frame 57 is")
+    page.wait_for_text("2 items failed")
+    page.keep_picture("chunks-search")
+    page.click("td.name a")
+    page.wait_for_text("Item 57: ValueError: frame 57 is saturated")
+    assert "40 to 59" in page.text()
+    page.keep_picture("chunks-task")
+
+
+def test_a_search_is_as_it_was_after_a_visit_to_a_task(
+    page: Page, rc: Client, url: str
+) -> None:
+    rc.load_balanced_view().map_sync(oct, range(450))
+    rows = "document.querySelectorAll('main.search tbody tr').length"
+    page.go(f"{url}&page=search&text=oct")
+    page.wait_for(f"{rows} === 200")
+    page.click("main > div > button")
+    page.wait_for(f"{rows} === 400")
+    page.run("scrollTo(0, 6000)")
+    page.click("tr:nth-child(250) a")
+    page.wait_for_text("Size of arguments")
+    page.run("history.back()")
+    page.wait_for(f"{rows} === 400 && scrollY === 6000")
+
+
+def test_a_task_keeps_its_output_when_its_cluster_stops(page: Page, tmp_path: Path) -> None:
+    def observe() -> None:
+        print(*(f"line {number}" for number in range(100)), sep="\n")
+        wait_at(tmp_path / "never")
+
+    cluster = Cluster(n=1, profile_dir=tmp_path, cluster_id="")
+    with cluster as rc, running_dashboard(f"--profile-dir={tmp_path}") as (_, url):
+        lv = rc.load_balanced_view()
+        first = lv.apply_async(observe)
+        later = lv.apply_async(abs, first)
+        page.go(url)
+        page.click(f".counted.waiting a[href$='{first.msg_ids[0]}']")
+        page.wait_for_text("line 99")
+        rc.close()
+        cluster.stop_cluster_sync()
+        page.wait_for("!document.querySelector('.text[role=status]')?.textContent")
+        assert "line 99" in page.text()
+        page.keep_picture("stopped")
+        page.go("about:blank")
+        page.wait_for("location.href === 'about:blank'")
+        assert later.ready()
+    assert all("Failed to load resource" in problem for problem in page.problems())

@@ -95,6 +95,8 @@ def test_a_run_and_what_is_visible_of_it_can_be_saved(
     assert count(saved("run.json", "b => /visible.*trace/.test(b.textContent)")) == visible
     report = saved("run.html", "b => /visible.*report/.test(b.textContent)")
     assert f"<b>{visible:,}</b><span>tasks ran" in report
+    busy = page.run("/busy (\\d+) %/.exec(document.querySelector('output').textContent)[1]")
+    assert f"<b>{busy}%</b><span>of their time busy" in report
 
 
 def test_failures_lead_to_their_tasks(page: Page, past: str) -> None:

@@ -11,7 +11,9 @@ from typing import cast
 
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.queries import Record, ask_recorder
+from parallelz.ids import Digest
 from parallelz.store.interface import USUAL_ORDER, EngineChange, Page, RecordedRun, Span
+from parallelz.store.restored import RestoredFunction
 from parallelz.store.rows import PENDING, Row
 
 
@@ -35,6 +37,12 @@ class RemoteHistory:
         """
         rows = ask_recorder(self._connection, "engine_changes", {"run": run})
         return [EngineChange(*row) for row in rows]
+
+    def functions(self, digests: Sequence[Digest]) -> list[RestoredFunction]:
+        """Return the stored pickled functions that have these digests."""
+        asked = {"digests": digests}
+        found = ask_recorder(self._connection, "functions", asked, list[RestoredFunction])
+        return cast("list[RestoredFunction]", found)
 
     def query(
         self,

@@ -8,6 +8,7 @@ import importlib.metadata
 import math
 import os
 import platform
+import re
 import sys
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -59,6 +60,7 @@ LAST_MIN_S = 0.1  # dividing a shorter task gains nothing
 TAIL_MIN = 0.2  # of the whole time, in which most engines had nothing left to do
 SENDING_MIN = 0.2  # of the running time
 
+_ESCAPES = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]")
 _ran_s = attrgetter("ran_s")
 
 
@@ -181,8 +183,8 @@ def _function_rows(run: PastRun) -> Iterator[dict[str, object]]:
     groups: dict[str, list[PastTask]] = {}
     for task in run.tasks:
         groups.setdefault(task.function, []).append(task)
-    total_s = {name: sum(map(_ran_s, found)) for name, found in groups.items()}
-    failed_counts = Counter(task.function for task in _failed(run))
+    total_s = {name: sum(map(run.busy_s, found)) for name, found in groups.items()}
+    failed_counts = Counter(each["name"] or "?" for group in run.failures for each in group)
     for name in sorted(groups, key=lambda name: (-total_s[name], name)):
         found = groups[name]
         spans_s = sorted(map(_ran_s, found))
@@ -222,7 +224,7 @@ def _failure_row(group: Sequence[Record]) -> dict[str, object]:
         f"{example['ename']}: {example['evalue']}" if example["ename"] else example["status"]
     )
     return {
-        "tasks": f"{len(group):,}",
+        "count": f"{len(group):,}",
         "function": example["name"] or "?",
         "error, for example": clip(str(error), ERROR_LENGTH_MAX),
         "in the task": example["msg_id"],
@@ -234,7 +236,7 @@ def _engine_rows(run: PastRun) -> list[dict[str, object]]:
     spent = dict.fromkeys(run.engines, 0.0)
     counts = dict.fromkeys(run.engines, 0)
     for task in run.tasks:
-        spent[task.engine] += task.ran_s
+        spent[task.engine] += run.busy_s(task)
         counts[task.engine] += 1
     return [
         {
@@ -280,8 +282,14 @@ def _is_package(name: str, module: object) -> bool:
     return may_name_site_folder(str(getattr(module, "__spec__", None)))  # it shows its folder
 
 
+def _plain(cell: object) -> object:
+    """Remove the codes, such as colours, that a text has for terminals."""
+    return _ESCAPES.sub("", cell) if isinstance(cell, str) else cell
+
+
 def _table(rows: Iterable[Mapping[str, object]]) -> str:
-    table = table_of(list(rows), ROWS_COUNT_MAX, blanks=("", "0"))
+    plain = [{title: _plain(cell) for title, cell in row.items()} for row in rows]
+    table = table_of(plain, ROWS_COUNT_MAX, blanks=("", "0"))
     return f'<div class="wide">{table}</div>'
 
 
@@ -294,7 +302,7 @@ def busy_share(run: PastRun) -> float:
     Each engine counts only while it was in the cluster during `run`.
     """
     whole_s = sum(each.within_s(run.start_s, run.end_s) for each in run.engines.values())
-    return min(sum(map(_ran_s, run.tasks)) / whole_s, 1.0) if whole_s else 0.0
+    return min(sum(map(run.busy_s, run.tasks)) / whole_s, 1.0) if whole_s else 0.0
 
 
 def findings(run: PastRun) -> Iterator[str]:
@@ -343,7 +351,7 @@ def _tail(run: PastRun) -> tuple[float, PastTask]:
     last = {task.engine: task.completed_s for task in by_end}
     # An engine that has left is not waiting for work.
     ends_s = sorted(
-        last[e] for e, present in run.engines.items() if present.left_s >= run.end_s
+        last.get(e, run.start_s) for e, each in run.engines.items() if each.left_s >= run.end_s
     )
     return ends_s[(len(ends_s) - 1) // 2] if len(ends_s) > 1 else run.end_s, by_end[-1]
 

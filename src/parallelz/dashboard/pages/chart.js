@@ -40,7 +40,7 @@ export class Chart {
       class: "plot",
       tabindex: "0",
       role: "application",
-      "aria-label": `Tasks of each engine over time. ${events.moved ? "Arrows move and zoom, " : ""}N and P choose a task, Enter opens it.`,
+      "aria-label": `Tasks of each engine over time. ${events.moved ? "Arrows move and zoom, " : ""}n and p choose a task, Enter opens it.`,
     });
     this.element = h("div", { class: "chart" }, this.axis, this.canvas);
     this.listen();
@@ -150,6 +150,8 @@ export class Chart {
         0: () => this.setMode("all"),
         n: () => this.choose(1),
         p: () => this.choose(-1),
+        N: () => this.choose(1),
+        P: () => this.choose(-1),
         Enter: () => this.selected >= 0 && this.events.picked({ task: this.selected }),
       };
       const action = event.ctrlKey || event.metaKey || event.altKey ? null : actions[event.key];

@@ -17,6 +17,11 @@ export function notice(text) {
   return h("p", { class: "notice" }, text);
 }
 
+// Return the parts of a text, in which the ids of tasks that `addressOf` knows are links.
+export function withLinks(text, addressOf) {
+  return text.split(/(\w+-\d+)/).map((part, place) => (place % 2 && addressOf(part) ? h("a", { href: addressOf(part) }, part) : part));
+}
+
 export const isAtEnd = (element) => element.scrollTop + element.clientHeight > element.scrollHeight - 30;
 
 // Give an element these children, but keep the nodes that it has and change only what differs.

@@ -4,6 +4,7 @@ import { h, show } from "./dom.js";
 import { ago, count, counted, time } from "./format.js";
 import { link } from "./place.js";
 import { ask } from "./server.js";
+import { FAILURES_COUNT_MAX } from "./shared.js";
 
 export class Page {
   period = 3000; // reading all failures of a long run takes a while
@@ -18,13 +19,16 @@ export class Page {
     const failures = await ask("failures", { run: run.number });
     const total = failures.reduce((sum, failure) => sum + failure.count, 0);
     const where = `in the run of ${time(run.started_s)}`;
-    show(this.sum, total ? `${counted(total, "task")} failed ${where}, for ${counted(failures.length, "cause")}` : `No task has failed ${where}.`);
+    const what = counted(total, failures.some((failure) => failure.has_items) ? "item" : "task");
+    const sum = total < FAILURES_COUNT_MAX ? `${what} failed` : `The latest ${what} that failed`;
+    show(this.sum, total ? `${sum} ${where}, for ${counted(failures.length, "cause")}` : `No task has failed ${where}.`);
     show(this.list, failures.map(item));
   }
 }
 
 function item(failure) {
   const [latest] = failure.task_ids;
+  const noun = failure.has_items ? "item" : "task";
   return h(
     "li",
     { "data-key": failure.key },
@@ -35,7 +39,7 @@ function item(failure) {
       h("h2", {}, h("a", { href: link("task", { id: latest }) }, failure.function)),
       h("p", { class: "error" }, `${failure.error}${failure.cause ? `: ${failure.cause}` : ""}`),
       h("p", { class: "quiet" }, where(failure), failure.last_s ? `, the last ${ago(failure.last_s)}` : ""),
-      h("p", {}, h("a", { class: "all", href: link("group", { group: failure.key }) }, failure.count > 1 ? `List all ${count(failure.count)} tasks` : "List the task")),
+      h("p", {}, h("a", { class: "all", href: link("group", { group: failure.key }) }, failure.count > 1 ? `List all ${counted(failure.count, noun)}` : `List the ${noun}`)),
     ),
   );
 }

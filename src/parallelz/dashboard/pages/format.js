@@ -13,11 +13,11 @@ export const counted = (number, noun) => `${count(number)} ${noun}${number === 1
 
 export const stateOf = (status) => STATES[status] ?? status;
 
-// `place` is [index, chunksize], or null for a task that is not part of a map.
+// `place` is [index, number of items], or null for a task that is not part of a map.
 export function indexInMap(place) {
   if (!place) return "";
   if (!place[1]) return `task ${place[0]}`; // nobody knows how many items each task has
-  return place[1] > 1 ? `chunk from ${place[0]}` : String(place[0]);
+  return place[1] > 1 ? `${place[0]} to ${place[0] + place[1] - 1}` : String(place[0]);
 }
 
 export function rate(perSecond) {

@@ -1,12 +1,12 @@
 // The first page: how far the work is, how well the engines are used, what waits, and why.
 
-import { h, show } from "./dom.js";
+import { h, show, withLinks } from "./dom.js";
 import { count, counted, rate, size, span } from "./format.js";
 import { link } from "./place.js";
 import { ProgressList } from "./progress.js";
 import { Recent } from "./recent.js";
 import { Refused, ask } from "./server.js";
-import { zoomFlames } from "./shared.js";
+import { FAILURES_COUNT_MAX, zoomFlames } from "./shared.js";
 import { Table } from "./table.js";
 
 const LONGER = 3; // how many times as long as usual is worth a remark
@@ -102,7 +102,8 @@ export class Page {
     this.waiting = new Counted("Queued and waiting", "waiting");
     this.failures = new Counted("Failures", "failures");
     this.recent = new Recent();
-    const bars = h("section", { class: "bars" }, h("h2", {}, "Progress"), this.progress.element);
+    this.title = h("h2");
+    const bars = h("section", { class: "bars" }, this.title, this.progress.element);
     this.panels = h("div", { class: "panels" }, h("div", { class: "lists" }, bars, this.waiting.element, this.failures.element), this.recent.element);
     this.engines = new Table("Engines", ENGINES, (e) => e.engine_id, { sort: "Engine" });
     this.watch = h("button", { type: "button", onclick: () => this.profile() }, WATCH);
@@ -121,7 +122,7 @@ export class Page {
     this.panels.hidden = this.all.hidden = this.data.hidden = true;
     main.append(h("section", { class: "head" }, this.figures, this.remarks), this.panels, this.all, this.data);
     this.usual_s = {};
-    this.failedCount = 0;
+    this.failedCount = null;
     this.failuresDue = 0;
   }
 
@@ -144,6 +145,7 @@ export class Page {
     this.showWaiting(seen);
     this.engines.update(engines);
     this.hosts.update(seen.hosts.map((host, index) => ({ ...host, index })));
+    show(this.title, seen.is_restarted ? "Progress since the controller's restart" : "Progress");
     this.progress.update(seen);
     await this.recent.update(seen);
     // The history takes seconds to read after a large map, and the figures above must not wait for it.
@@ -154,7 +156,7 @@ export class Page {
   async readHistory(seen) {
     try {
       await this.recent.readHistory();
-      await this.showFailures(seen.counts.failed);
+      if (seen.counts.failed || seen.is_restarted) await this.showFailures(seen.counts.failed);
       if (seen.engines.some((engine) => engine.for_s > LONG_S)) this.usual_s = await ask("usual").catch(withoutHistory({}));
       this.readingError = null;
     } catch (error) {
@@ -169,7 +171,7 @@ export class Page {
       h("b", { title: `From ${queue.client || `${queue.session_id}, who is away`}` }, queue.calls),
       h("span", { class: "quiet" }, queue.needs && !queue.why.includes(queue.needs) ? `They need an engine that ${queue.needs}; ${queue.why}` : capital(queue.why)),
     ]);
-    if (seen.waiting_count) items.push([seen.waiting_count, "waiting", h("span", { class: "quiet" }, `For example ${seen.awaited}`)]);
+    if (seen.waiting_count) items.push([seen.waiting_count, "waiting", h("span", { class: "quiet" }, withLinks(`For example ${seen.awaited}`, (id) => seen.awaited.includes(`(${id})`) && link("task", { id })))]);
     this.waiting.show(items);
   }
 
@@ -180,8 +182,9 @@ export class Page {
     const groups = await ask("failures").catch(withoutHistory([]));
     const pause = Math.max(FAILURES_PERIOD_MS, PAUSE_PER_READ * (Date.now() - begin));
     this.failuresDue = Date.now() + Math.min(pause, FAILURES_PERIOD_MAX_MS);
+    const total = groups.reduce((sum, group) => sum + group.count, 0);
     // The history may lag behind the controller.
-    if (groups.reduce((sum, group) => sum + group.count, 0) >= failedCount) this.failedCount = failedCount;
+    if (total >= Math.min(failedCount, FAILURES_COUNT_MAX)) this.failedCount = failedCount;
     const items = groups.slice(0, FAILURES_MAX).map((group) => [
       group.count,
       h("a", { href: link("group", { group: group.key }), "data-key": group.key }, `${group.error} in ${group.function}`),
@@ -189,6 +192,7 @@ export class Page {
     ]);
     const more = groups.length - items.length;
     if (more) items.push([null, h("a", { href: link("failures") }, `and ${counted(more, "other cause")}`)]);
+    if (total >= FAILURES_COUNT_MAX) items.push([null, `These are the latest ${count(total)}.`]);
     this.failures.show(items);
   }
 
@@ -271,6 +275,9 @@ function remarksOn(seen, engines) {
     found.push(h("li", {}, `${counted(queue.count, "task")} of ${queue.calls} cannot run: ${queue.why}.`));
   }
   if (seen.trouble) found.push(h("li", {}, `The history is not written: ${seen.trouble}`));
+  if (seen.is_restarted) {
+    found.push(h("li", {}, "The controller was restarted. Done, Failed and the progress count from then on; the list of failures covers the whole run."));
+  }
   const away = engines.filter((engine) => engine.state === "away");
   if (away.length) {
     found.push(h("li", {}, `Out of reach: ${counted(away.length, "engine")}, such as ${away[0].engine_id} on ${away[0].host}.`));
@@ -285,6 +292,9 @@ function remarksOn(seen, engines) {
         ` has been running on engine ${engine.engine_id} for ${span(engine.for_s)}; it usually takes ${span(engine.usual)}.`,
       ),
     );
+  }
+  if (Object.keys(seen.chunk_counts).length && seen.counts.queued + seen.counts.waiting) {
+    found.push(h("li", {}, "A chunk is queued as one task; once it has ended, each of its items counts."));
   }
   const more = found.length - REMARKS_MAX;
   return more > 0 ? [...found.slice(0, REMARKS_MAX), h("li", {}, `And ${count(more)} more.`)] : found;

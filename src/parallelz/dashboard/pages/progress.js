@@ -50,7 +50,7 @@ function item(each, isPart) {
     "li",
     { class: isPart ? "part" : null, style: `--function: ${colourOf(each.function)}` },
     h("b", {}, name),
-    h("span", { class: "quiet" }, `${count(each.done)} of ${count(each.total)} done`, counts),
+    h("span", { class: "quiet" }, `${count(each.done)} of ${count(each.total)} ${each.is_lazy && unfinished(each) ? "read so far are " : ""}done`, counts),
     h("span", { class: each.left_s == null ? "quiet" : null }, timeOf(each)),
     bar,
   );

@@ -1,8 +1,8 @@
 // Finds tasks in the history, of all runs.
 
 import { h, notice } from "./dom.js";
-import { span, stateOf, time } from "./format.js";
-import { link, note } from "./place.js";
+import { counted, span, stateOf, time } from "./format.js";
+import { link, note, remember, remembered } from "./place.js";
 import { ask } from "./server.js";
 import { Table } from "./table.js";
 
@@ -15,13 +15,14 @@ const STATUSES = [
   ["aborted", "aborted"],
   ["unfinished", "unfinished"],
 ];
+const stateText = (t) => (t.failed_count ? `${counted(t.failed_count, "item")} failed` : t.state || stateOf(t.status));
 const COLUMNS = [
   { title: "Function", text: (t) => t.name || "?", link: (t) => link("task", { id: t.msg_id }), class: "name" },
   { title: "Label", text: (t) => t.label, class: "label" },
   { title: "Submitted", text: (t) => time(t.submitted), isNumber: true },
   { title: "Ran", text: (t) => (t.completed && t.started ? span(t.completed - t.started) : ""), isNumber: true },
   { title: "Engine", text: (t) => t.engine_id, hint: (t) => t.host ?? "", isNumber: true },
-  { title: "State", text: (t) => stateOf(t.status), tone: (t) => `state ${stateOf(t.status)}` },
+  { title: "State", text: stateText, tone: (t) => `state ${t.failed_count ? "failed" : t.state || stateOf(t.status)}` },
   { title: "Error", text: (t) => t.error, class: "text" },
 ];
 
@@ -45,6 +46,9 @@ export class Page {
     main.append(this.form, this.none, this.table.element, h("div", {}, this.more));
     this.text.focus();
     this.begin();
+    this.before = remembered(); // how the user has left this page
+    this.asked.count = this.before?.count ?? STEP;
+    this.table.element.addEventListener("click", () => remember({ count: this.asked.count, top: scrollY }));
   }
 
   begin() {
@@ -54,6 +58,7 @@ export class Page {
   }
 
   search() {
+    remember(null);
     note({ text: this.text.value, status: this.status.value });
     this.begin();
     this.refresh();
@@ -72,5 +77,7 @@ export class Page {
     this.table.element.hidden = !found.length;
     this.table.update(found);
     this.more.hidden = found.length < this.asked.count;
+    if (this.before) scrollTo(0, this.before.top);
+    this.before = null;
   }
 }

@@ -11,6 +11,7 @@ import { Table } from "./table.js";
 import { TASKS_MAX, Tasks } from "./tasks.js";
 
 const SETTLE_MS = 150;
+const HINT = "Drag to move, Ctrl-wheel to zoom. In the chart, the arrow keys do the same, n and p choose a task, and Enter opens it.";
 
 export class Page {
   constructor(main, _, { run }) {
@@ -27,7 +28,7 @@ export class Page {
     );
     this.range = h("output");
     this.saving = new SaveMenu(() => this.shown());
-    this.told = h("output", { class: "pointed", role: "status" });
+    this.told = h("output", { class: "pointed", role: "status" }, h("span", { class: "quiet" }, HINT));
     this.table = new Table("Functions", columns(this), (row) => row.name, { sort: "Time", isDescending: true });
     this.empty = notice("");
     main.append(
@@ -111,7 +112,7 @@ export class Page {
 
   summarise() {
     const { tasks, chart } = this;
-    const { from, to } = chart;
+    const { from, to } = this.shown();
     const rows = new Map();
     let busy = 0;
     for (let task = 0; task < tasks.count; task++) {
@@ -139,7 +140,7 @@ export class Page {
       row.total += visible;
       row.running = (row.running ?? 0) + 1;
     }
-    const whole = chart.engines.reduce((sum, id) => sum + tasks.presentFor(id, Math.max(from, chart.begin), Math.min(to, chart.end)), 0);
+    const whole = chart.engines.reduce((sum, id) => sum + tasks.presentFor(id, from, to), 0);
     const share = whole > 0 ? Math.min(busy / whole, 1) : 0;
     const total = [...rows.values()].reduce((sum, row) => sum + row.count, 0);
     for (const row of rows.values()) {
@@ -171,7 +172,8 @@ export class Page {
 
   // Return what the whole run is, and which part of it is visible.
   shown() {
-    const { from, to, highlighted } = this.chart;
+    const { begin, end, highlighted } = this.chart;
+    const [from, to] = [this.chart.from, this.chart.to].map((time) => Math.min(Math.max(time, begin), end));
     return { run: this.run.number, from, to, function: highlighted };
   }
 
@@ -235,7 +237,8 @@ const columns = (page) => [
     isNumber: true,
   },
   {
-    title: "Failed",
+    title: "Failed tasks",
+    hint: () => "without chunks that have returned the errors of their items",
     text: (row) => (row.failed ? count(row.failed) : ""),
     value: (row) => row.failed,
     tone: () => "state failed",

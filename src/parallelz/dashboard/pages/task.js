@@ -1,7 +1,7 @@
 // Everything about one task.
 
-import { h, isAtEnd, notice, show } from "./dom.js";
-import { indexInMap, size, span, stateOf, time } from "./format.js";
+import { h, isAtEnd, notice, show, withLinks } from "./dom.js";
+import { count, counted, indexInMap, size, span, stateOf, time } from "./format.js";
 import { link } from "./place.js";
 import { ask } from "./server.js";
 
@@ -22,10 +22,12 @@ export class Page {
     this.isOver = task.status !== "pending";
     const engine = !this.isOver && /(?<!which) has been running on engine (\d+) for/.exec(task.why);
     // While a call holds the GIL, the engine cannot tell the output.
-    this.running = engine ? { ...this.running, stack: "", ...(await ask("stacks", { engine: engine[1], id: this.id })) } : {};
+    this.running = { ...this.running, stack: "", ...(engine && (await ask("stacks", { engine: engine[1], id: this.id }))) };
+    // A task that is stopped with its cluster leaves no output in the history.
+    const shown = engine || !(task.stdout || task.stderr) ? { ...task, ...this.running } : task;
     const outputs = () => [...this.body.querySelectorAll("pre.output")];
     const scrolled = outputs().filter((pre) => !isAtEnd(pre));
-    show(this.body, this.parts({ ...task, ...this.running }));
+    show(this.body, this.parts(shown));
     for (const pre of engine ? outputs() : []) if (!scrolled.includes(pre)) pre.scrollTop = pre.scrollHeight;
   }
 
@@ -37,6 +39,7 @@ export class Page {
       !this.isOver && h("p", { class: "text", role: "status" }, task.why),
       text("Where it is", task.stack),
       this.error(task),
+      failedItems(task),
       this.times(task),
       facts(task),
       this.inputs(task),
@@ -80,7 +83,7 @@ export class Page {
     if (!given.length) {
       return task.payload_bytes > 1e6 ? text("Arguments", `${size(task.payload_bytes)}, too large for the history`) : null;
     }
-    const rows = given.map(([name, value]) => h("li", {}, name ? h("b", {}, `${name} = `) : null, h("code", {}, withLinks(value, task.inputs ?? []))));
+    const rows = given.map(([name, value]) => h("li", {}, name ? h("b", {}, `${name} = `) : null, h("code", {}, withLinks(value, (id) => task.inputs?.includes(id) && link("task", { id })))));
     return section("Arguments", h("ul", { class: "arguments" }, rows));
   }
 }
@@ -91,15 +94,21 @@ const text = (title, content, kind) => (content ? section(title, h("pre", { tabi
 
 const others = (ids) => ids.slice(0, 20).map((id) => [h("a", { href: link("task", { id }) }, id), " "]);
 
-// Return the parts of a text, in which these ids of tasks are links.
-function withLinks(content, ids) {
-  const known = new Set(ids);
-  return content.split(/(\w+-\d+)/).map((part) => (known.has(part) ? h("a", { href: link("task", { id: part }) }, part) : part));
+function failedItems(task) {
+  if (!task.failed_count) return null;
+  const lines = task.failed.map(([place, error]) => h("li", { class: "error" }, place && `Item ${indexInMap(place)}: `, error));
+  const more = task.failed_count - lines.length;
+  return section(
+    `${counted(task.failed_count, "item")} failed`,
+    h("ul", {}, lines, more > 0 && h("li", {}, `and ${count(more)} more`)),
+    h("pre", { tabindex: "0" }, task.traceback.trim()),
+  );
 }
 
 function facts(task) {
   const rows = [
     ["Index in its map", indexInMap(task.place)],
+    ["Cell", task.cell],
     ["Label", task.label],
     ["Tags", Object.entries(task.tags ?? {}).map(([name, value]) => `${name}=${value}`).join(", ")],
     ["Engine", task.engine_id == null ? "" : `${task.engine_id}${task.host ? ` on ${task.host}` : ""}`],
