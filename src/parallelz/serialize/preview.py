@@ -292,6 +292,8 @@ def _thing_text(thing: Thing, depth: int) -> str:
         case (("_make_array" | "_make_writable_numpy_array"), (_, dtype, tuple(shape), *_)):
             kind = dtype.given[0] if isinstance(dtype, Thing) and dtype.given else dtype
             return f"<array of {str(kind).lstrip('<|')}, shape {shape}>"
+        case "FailedItem", (Thing(given=(str(error), str(message), *_)), _):
+            return f"<{_clipped(f'{error}: {message}', LINE_LENGTH_MAX)}>"
         case (("_make_dataframe" | "_make_series"), _):
             return "<Series>" if thing.name == "_make_series" else "<DataFrame>"
         case (("_make_function" | "_make_skeleton_class" | "_builtin_type"), _):

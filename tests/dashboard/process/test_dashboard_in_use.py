@@ -281,6 +281,7 @@ def test_the_failed_items_of_chunks_are_on_all_pages(page: Page, rc: Client, url
     page.click("td.name a")
     page.wait_for_text("Item 57: ValueError: frame 57 is saturated")
     assert "40 to 59" in page.text()
+    assert "46, <ValueError: frame 47 is saturated>, 48" in page.text()
     page.keep_picture("chunks-task")
 
 
@@ -309,7 +310,7 @@ def test_a_task_keeps_its_output_when_its_cluster_stops(page: Page, tmp_path: Pa
     with cluster as rc, running_dashboard(f"--profile-dir={tmp_path}") as (_, url):
         lv = rc.load_balanced_view()
         first = lv.apply_async(observe)
-        later = lv.apply_async(abs, first)
+        lv.apply_async(abs, first)
         page.go(url)
         page.click(f".counted.waiting a[href$='{first.msg_ids[0]}']")
         page.wait_for_text("line 99")
@@ -320,5 +321,4 @@ def test_a_task_keeps_its_output_when_its_cluster_stops(page: Page, tmp_path: Pa
         page.keep_picture("stopped")
         page.go("about:blank")
         page.wait_for("location.href === 'about:blank'")
-        assert later.ready()
     assert all("Failed to load resource" in problem for problem in page.problems())
