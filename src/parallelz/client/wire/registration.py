@@ -101,10 +101,16 @@ class Registration:
                 self._give_up(first, end, interrupt)
                 raise
 
-    def add(self, submission: Submission, digest: Digest, data: bytes | SharedBuffer) -> bool:
+    def add(
+        self,
+        submission: Submission,
+        digest: Digest,
+        data: bytes | SharedBuffer,
+        number: int = -1,
+    ) -> bool:
         """Number one small task and queue it, without the cost of ``with registration``.
 
-        Return False if that is not possible at the moment.
+        Return False if that is not possible at the moment, or with the `number` that it needs.
 
         Python lets other threads and signal handlers run only where a function is called or a
         loop starts again. Between the condition in the `try` and its last line there is no such
@@ -123,6 +129,8 @@ class Registration:
             return False
         try:
             if self._is_open or self._definitions.latest is not latest:
+                return False
+            if 0 <= number != self.next_number:
                 return False
             next_number = self.next_number + 1
             submission.first_number = self.next_number
