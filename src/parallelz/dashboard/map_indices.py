@@ -73,7 +73,7 @@ def places_in_maps(records: Sequence[Record], find: Find) -> dict[object, MapPos
 
 def cell_of(record: Record, place: MapPosition | None) -> str:
     """Return the names that a single cell of a sweep has on its named axes, or else ""."""
-    items = (options := options_from(record)) and options.items
+    items = options.items if (options := options_from(record)) else None
     return items.cell_text(place.item) if items and place and place.chunksize == 1 else ""
 
 

@@ -254,7 +254,8 @@ class Records:
         keys = ("digest", "payload", "payload_frames")
         function = cache(self._function)
         lines: dict[tuple[object, int | None], str] = {}
-        for record in self._history().query(query, keys) if offsets else ():
+        found: list[Record] = self._history().query(query, keys) if offsets else []
+        for record in found:
             data, frames = record["payload"] or b"", frames_in(record["payload_frames"])
             if data or frames:
                 wanted = offsets[task_id := record["msg_id"]]

@@ -116,8 +116,10 @@ class Tallies:
         options
             Theirs, unless they are those of `message`.
         """
-        options = options or (message and message.options)
-        if (items := options and options.items) is not None and items.size > 1:
+        if options is None and message is not None:
+            options = message.options
+        items = None if options is None else options.items
+        if items is not None and items.size > 1:
             count = len(items.of(number, count))
         tally = self._functions.get(function)
         if tally is None:

@@ -9,6 +9,7 @@ from helpers_script import scripted
 
 from parallelz import Client, DirectView, LoadBalancedView
 from parallelz.client.views.flags import options_of
+from parallelz.client.wire.outgoing.outbox import with_items
 from parallelz.ids import EngineId, SessionId
 from parallelz.protocol.messages import (
     EngineInfo,
@@ -70,7 +71,8 @@ def test_all_options_of_a_direct_view_go_with_its_tasks() -> None:
         rc.direct_view().apply_async(abs, 1)
         tasks = [message for message, _ in controller.wait_for(SubmitDirect, 3)]
         options = TaskOptions(label="load", tags={"run": 7}, keep=True)
-        assert [task.options for task in tasks] == [options, options, None]  # type: ignore[attr-defined]
+        first, of_map, plain = (task.options for task in tasks)  # type: ignore[attr-defined]
+    assert (first, with_items(of_map, None), plain) == (options, options, None)
 
 
 def test_why_calls_tasks_of_all_views_by_their_labels(

@@ -67,7 +67,7 @@ def test_all_flags_of_the_view_hold_for_every_node() -> None:
         }
         # A view of all engines, a call without results, and what no view can set.
         no_flags = {"is_private", "group", "saved", "is_read_in_order", "creates_actor"}
-        assert unset == {"engine_ids", "inputs", "keep", "host_retries", *no_flags}
+        assert unset == {"engine_ids", "inputs", "keep", "host_retries", "items", *no_flags}
         assert node.options == msgspec.structs.replace(
             call.options, label="run: a", group="run"
         )

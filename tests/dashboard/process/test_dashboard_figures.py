@@ -23,7 +23,7 @@ from parallelz.dashboard import live_state
 from parallelz.dashboard.live_state import LiveState, WatchedCluster
 from parallelz.dashboard.records import Records
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 TIMEOUT_S = 60
 COUNT = 45
@@ -226,7 +226,6 @@ def test_search_tells_unfinished_tasks_apart(rc: Client, seen: Seen, tmp_path: P
         rc.wait(others)
 
 
-@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::parallelz.ParallelzWarning")
 def test_after_a_restart_the_counts_say_so_and_the_failures_are_whole(
     tmp_path: Path, watching: Callable[[Path], Seen]

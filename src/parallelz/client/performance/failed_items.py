@@ -31,7 +31,7 @@ def failures_in(record: Record) -> Iterator[Record]:
         for error in failed_items_in(record["traceback"] or ""):
             yield {**record, "ename": error.ename, "evalue": error.evalue, "offset": error.item}
     elif is_failure(record["status"]):
-        items = (options := options_from(record)) and options.items
+        items = options.items if (options := options_from(record)) else None
         if items is None or items.size == 1 or not items.returns_exceptions:
             yield {**record, "offset": None}
             return
