@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from helpers_projects import output_of
+from helpers_projects import run_project
 
 import parallelz
 
@@ -68,11 +68,18 @@ def test_prints_of_failed_attempts_arrive(capsys) -> None:
 
 
 CLEARED_MEMOS = """
-import functools, pathlib, parallelz, lab
+import atexit, functools, pathlib, parallelz, lab
 
 @functools.cache
 def load():
     return lab.read()
+
+@functools.cache
+def first():
+    return lab.read()
+
+def both(_):
+    return load() + first()
 
 class Model:
     @staticmethod
@@ -88,6 +95,11 @@ with parallelz.using(n=1):
         pathlib.Path("data").write_text(str(version))
         cleared and cleared.cache_clear()
         print(*parallelz.map(Model.look, [Model()], progress=False))
+    for version in "678":
+        pathlib.Path("data").write_text(version)
+        load.cache_clear()
+        print(*parallelz.map(both, [0], progress=False))
+atexit.register(load.cache_clear)
 """
 
 
@@ -99,5 +111,6 @@ def test_workers_clear_the_memos_that_the_program_clears_and_no_others(tmp_path)
         @functools.cache
         def load(): return read()
     """
-    said = output_of(tmp_path, CLEARED_MEMOS, lab=lab)
-    assert said.split() == ["000", "000", "200", "230", "234", "534"]
+    done = run_project(tmp_path, CLEARED_MEMOS, lab=lab)
+    assert done.stdout.split() == ["000", "000", "200", "230", "234", "534", "66", "76", "86"]
+    assert done.stderr == ""

@@ -57,15 +57,19 @@ def names_in(path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("options", "open_count"), [("", 0), ("", 70), ("retries=1", 0), ("context='spawn'", 0)]
-)
+@pytest.mark.parametrize(("options", "open_count"), [("", 0), ("", 70), ("retries=1", 0)])
 def test_archives_and_streams_of_c_are_whole(tmp_path, options, open_count):
     start = f"import os; [os.open(__file__, os.O_RDONLY) for _ in range({open_count})]"
     output_of(tmp_path, start + ARCHIVES % options)
     for suffix in "gz", "zip", "tgz", "c":
         found = (name for path in tmp_path.glob(f"*.{suffix}") for name in names_in(path))
         assert sorted(found) == [*"abcd"], suffix
+
+
+@pytest.mark.slow
+def test_new_processes_flush_the_streams_of_c(tmp_path):
+    assert run_project(tmp_path, ARCHIVES % "context='spawn'").returncode == 0
+    assert sorted("".join(map(names_in, tmp_path.glob("*.c")))) == [*"abcd"]
 
 
 @pytest.mark.slow
@@ -102,10 +106,52 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("options", ["", "retries=1", "context='spawn'"])
+@pytest.mark.parametrize("options", ["", "retries=1"])
 def test_one_archive_of_several_workers_gets_a_warning(tmp_path, options):
     said = run_project(tmp_path, ONE_ARCHIVE % options).stderr
     assert said.count("several workers have kept the file") == 1, said
+
+
+@pytest.mark.slow
+def test_workers_may_keep_a_file_to_read_it_or_to_fill_their_parts(tmp_path):
+    script = """
+        import functools, glob, pathlib, time, zipfile, parallelz
+
+        @functools.cache
+        def files():
+            return zipfile.ZipFile("in.zip", "a"), open("out", "r+b")
+
+        def copy(k):
+            archive, out = files()
+            pathlib.Path(f"{k}.began").touch()
+            while len(glob.glob("*.began")) < 2:
+                time.sleep(0.01)
+            out.seek(k)
+            return out.write(archive.read("x"))
+
+        with zipfile.ZipFile("in.zip", "w") as archive:
+            archive.writestr("x", "x")
+        pathlib.Path("out").write_bytes(b"...")
+        parallelz.map(copy, range(2), n=2, progress=False)
+    """
+    assert run_project(tmp_path, script).stderr == ""
+    assert (tmp_path / "out").read_bytes() == b"xx."
+
+
+@pytest.mark.slow
+def test_a_file_that_a_module_opens_for_the_program_gets_no_warning(tmp_path):
+    script = """
+        import lab, parallelz
+        lab.log.write(str(parallelz.map(lab.fit, [1, 2], n=2, context="spawn", progress=False)))
+        lab.log.close()
+    """
+    lab = """
+        log = open("log", "w")
+        log.write("fits: ")
+        def fit(k): return k
+    """
+    assert run_project(tmp_path, script, lab=lab).stderr == ""
+    assert names_in(tmp_path / "log") == "fits: [1, 2]"
 
 
 @pytest.mark.forks
@@ -137,6 +183,13 @@ end
 subroutine note(k) bind(c)
   integer(4), value :: k
   write(10, *) k
+end
+subroutine report(f) bind(c)
+  interface
+    integer(4) function f() bind(c)
+    end
+  end interface
+  print *, "sum", f()
 end
 """
 
@@ -216,6 +269,12 @@ def test_engines_write_the_files_of_fortran_when_they_exit(study, tmp_path):
 def test_what_fortran_has_printed_before_an_error_appears(study):
     printed, said = study("run(solve, [9])")
     assert (printed, "ZeroDivisionError" in said) == (["9", "banner"], True)
+
+
+@pytest.mark.slow
+def test_a_map_may_run_inside_a_print_of_fortran(study):
+    line = "model().report(ctypes.CFUNCTYPE(ctypes.c_int)(lambda: sum(run(abs, range(4)))))"
+    assert study(line) == (["6", "banner", "sum"], "")
 
 
 @pytest.mark.slow

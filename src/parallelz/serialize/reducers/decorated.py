@@ -93,7 +93,8 @@ def _is_noting(value: object) -> bool:
 
 def _clear_and_note(memo: Any) -> None:  # noqa: ANN401 - `CACHED`
     CACHED.cache_clear(memo)
-    if not sys._getframe(1).f_code.co_filename.startswith(PACKAGE_DIR):
+    caller = sys._getframe().f_back  # an exit handler has none
+    if caller is None or not caller.f_code.co_filename.startswith(PACKAGE_DIR):
         clears[_name_of(memo)] = os.urandom(8)
 
 

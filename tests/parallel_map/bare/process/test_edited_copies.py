@@ -13,6 +13,7 @@ import sqlite3
 import tempfile
 import warnings
 from pathlib import Path
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -122,6 +123,8 @@ def port():
         yield listener.getsockname()[1]
 
 
+RESPONSE = SimpleNamespace(raise_for_status=int)
+
 EFFECTS = {
     "file": lambda _: lambda star: Path(str(star["flux"])).write_text("done", "utf-8"),
     "write in a library": lambda _: pprint.pp,
@@ -131,6 +134,7 @@ EFFECTS = {
     "socket": lambda port: lambda _: socket.create_connection(("127.0.0.1", port)).close(),
     "subprocess": lambda _: lambda _: os.popen("true").close(),
     "check": lambda _: must_be_dim,
+    "check of a response": lambda _: lambda _: RESPONSE.raise_for_status(),
     "log": lambda _: complain,
     "shared memory": lambda _: storing_in(mmap.mmap(-1, 4)),
     "mapped file": lambda _: storing_in(np.memmap("cells", "u1", "w+", shape=4)),
@@ -147,6 +151,15 @@ def test_an_edit_beside_another_purpose_gets_no_warning(effect, port, tmp_path, 
         act(star)
 
     assert warnings_of(work, stars()) == []
+
+
+def test_reading_a_sparse_matrix_gets_no_warning():
+    sparse = pytest.importorskip("scipy.sparse")
+
+    def measure(matrix):
+        matrix.max()
+
+    assert warnings_of(measure, [sparse.csr_array(np.eye(3)) for _ in range(2)]) == []
 
 
 def test_searches_and_filled_caches_get_no_warning():
