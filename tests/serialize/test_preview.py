@@ -13,6 +13,7 @@ import pytest
 from parallelz.serialize.inputs import TaskInput
 from parallelz.serialize.payload import CHUNK, PLAIN, dump
 from parallelz.serialize.preview import LENGTH_MAX, describe_call, describe_value
+from parallelz.serialize.reducers.files import reduce_open_file
 
 
 def described(value: object) -> str:
@@ -100,3 +101,16 @@ def test_objects_of_the_script_show_their_fields_and_run_no_code(tmp_path: Path)
 
     assert described([Model(), Model]) == "[Model(rate=0.5), Model]"
     assert not path.exists()
+
+
+def test_an_open_file_of_xarray_does_not_hide_its_neighbours() -> None:
+    class Manager:
+        def __getstate__(self) -> str:
+            return "rain.nc"
+
+        def __reduce__(self) -> tuple[object, ...]:
+            return reduce_open_file(self)
+
+    text = described([7, Manager()])
+    assert text.startswith("[7, ")
+    assert "'rain.nc'" in text

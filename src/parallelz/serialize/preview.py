@@ -107,8 +107,9 @@ class _Reader(pickle.Unpickler):
         key = (module, name)
         if key == (take.__module__, take.__name__):
             return self._input
-        if module.startswith("parallelz.serialize.") and name in _OWN:
-            return getattr(self, _OWN[name])
+        own = _OWN.get((module.rpartition(".")[2], name))
+        if own is not None and module.startswith("parallelz."):
+            return getattr(self, own)
         if key not in self._things:
             self._things[key] = _class_named(name)
         return self._things[key]
@@ -143,10 +144,10 @@ class _Reader(pickle.Unpickler):
 
 # How functions and classes of the script are pickled, and what stands in for that here.
 _OWN = {
-    "_make": "_made_class",
-    "bring": "_bring",
-    "_class_of": "_class_of",
-    "_set_function": "_name_function",
+    ("class_states", "_make"): "_made_class",
+    ("class_cache", "bring"): "_bring",
+    ("payload", "_class_of"): "_class_of",
+    ("pickler", "_set_function"): "_name_function",
 }
 
 
