@@ -2,8 +2,9 @@
 
 import pytest
 
-from parallelz.protocol.messages import SubmitMap, SubmitTask, TaskOptions
+from parallelz.protocol.messages import MapItems, SubmitMap, SubmitTask, TaskOptions
 from parallelz.scheduler import progress
+from parallelz.scheduler.events import EndBatch
 from parallelz.scheduler.progress import Tallies
 
 
@@ -69,3 +70,14 @@ def test_memory_and_answers_stay_small_with_any_number_of_maps(monkeypatch) -> N
     assert len(functions) == len(maps) == 2 * progress.SHOWN_COUNT_MAX + 1
     assert [each.function for each in maps if each.running] == ["f199"]
     assert len(tallies._functions) == 140
+
+
+@pytest.mark.parametrize("items", [MapItems(1.0, 0, 0, 2, 2), MapItems(1.0, 0, 0, 2, 4, [0])])
+def test_items_that_do_not_fit_their_tasks_do_not_stop_the_counting(items: MapItems) -> None:
+    tallies = Tallies()
+    tally = add_map(tallies, 0, 4, 1.0, options=TaskOptions(items=items))
+    for number in range(4):
+        ended = EndBatch("me", number, 1, 0, "error", 0, 1, by_result=False)
+        tallies.finish_items(tally, items, ended, None, 2.0)
+    (function,), _ = tallies.progress([], 3.0)
+    assert function.failed == 4

@@ -208,10 +208,10 @@ class Tallies:
         if tally.parent is not None:
             self.finish(tally.parent, status, count, now_s)
             if not tally.left_count and tally.total > 1:
-                del self._unfinished_maps[tally]
+                self._unfinished_maps.pop(tally, None)  # wrong `MapItems` must not be fatal
                 self._finished_maps.append(tally)
         elif not tally.left_count:
-            del self._unfinished_functions[tally]
+            self._unfinished_functions.pop(tally, None)
             self._finished_functions[tally] = None
             if len(self._finished_functions) > FUNCTIONS_KEPT_MAX:
                 oldest = next(iter(self._finished_functions))

@@ -151,6 +151,27 @@ def test_a_chunk_that_an_error_ends_has_one_failure(rc: Client, seen: Seen) -> N
     assert seen.failed("ended")[-1]["place"] is None
 
 
+@pytest.mark.parametrize("name", ["map", "imap", "blocks"])
+def test_a_map_that_pickling_starts_has_its_own_counts(
+    rc: Client, seen: Seen, name: str
+) -> None:
+    lv, inner = rc.load_balanced_view(), task_named(f"inner_{name}")
+
+    class Lazy:
+        def __reduce__(self) -> tuple[object, ...]:
+            return len, (lv.map_sync(inner, range(COUNT), **KEEP),)
+
+    outer, items = task_named(f"outer_{name}"), [Lazy(), *[1] * 7]
+    if name == "blocks":
+        results = rc[:].map_sync(outer, items)
+    else:
+        results = getattr(lv, name)(outer, items, chunksize=8)
+    assert [*results] == [COUNT, *[1] * 7]
+    assert [(k["total"], k["done"]) for k in seen.bars("maps", f"outer_{name}")] == [(8, 8)]
+    bars = seen.bars("maps", f"inner_{name}")
+    assert {(k["total"], k["done"], k["failed"]) for k in bars} == {(COUNT, COUNT - 4, 4)}
+
+
 @pytest.mark.parametrize("kind", ["map", "imap"])
 def test_items_that_the_cache_lacks_keep_their_indices(
     rc: Client, seen: Seen, tmp_path: Path, kind: str
