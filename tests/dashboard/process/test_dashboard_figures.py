@@ -19,6 +19,7 @@ from parallelz import Client, Cluster
 from parallelz.cli.top_screen import lines_of
 from parallelz.client.performance.report import report_about
 from parallelz.client.performance.sampling import Sampler
+from parallelz.client.results.recorded import recorded_tasks
 from parallelz.dashboard import live_state
 from parallelz.dashboard.live_state import LiveState, WatchedCluster
 from parallelz.dashboard.records import Records
@@ -271,3 +272,18 @@ def test_after_a_restart_the_counts_say_so_and_the_failures_are_whole(
         moment = Sampler(rc.connection).sample(TIMEOUT_S)
         assert moment is not None
         assert "was restarted" in "\n".join(lines_of(None, moment))
+
+
+def test_the_records_of_a_sweep_do_not_repeat_many_names(rc: Client) -> None:
+    def visit(subject: int, model: int) -> None:
+        pass
+
+    grid = {"subject": {f"{k:050}": k for k in range(100)}, "model": {"weak": 1}}
+    with parallelz.using(rc):
+        parallelz.sweep(visit, grid, chunksize=1)
+    found = rc.db_query({"name": {"$regex": "visit$"}}, ["msg_id"])
+    first, second = recorded_tasks(rc.connection, [each["msg_id"] for each in found[:2]])
+    assert first.options is second.options
+    assert first.options is not None
+    assert first.options.items is not None
+    assert first.options.items.cell_text(0) == "model='weak'"
