@@ -1,9 +1,11 @@
 """Which results a version takes over from another, and what it says about the rest."""
 
+import builtins
 import contextlib
 import io
 import json
 import re
+import sys
 from functools import partial
 
 import pytest
@@ -203,3 +205,97 @@ def test_looking_into_another_folder_names_it_and_leaves_it_empty(run):
 def test_a_sweep_advises_its_cache_instead_of_saving():
     with pytest.raises(TypeError, match=r"cache=True\. To log out meanwhile, run your script"):
         parallelz.sweep(trial(1), GRID, save_as="night")
+
+
+@pytest.mark.parametrize(("first", "second", "count"), [(2, 2, 2), (2, 4, 0)])
+def test_an_axis_explains_only_one_changed_entry(run, first, second, count):
+    # The script may have given `burn_in`, which equals `reps` by chance, to a library.
+    run(scaled({"scale": 3, "reps": 2, "burn_in": first}), {"size": range(2)})
+    grown = scaled({"scale": 3, "reps": 4, "burn_in": second})
+    assert len(run(grown, {"size": range(4)}, compute=False)) == count
+
+
+def grown_twice(run):
+    for count in 2, 3, 4:
+        run(f := scaled({"scale": 9, "reps": count}), grid := {"size": range(count)})
+    assert run.said.startswith("Found 3 of 4")
+    return f, grid
+
+
+def test_cleared_results_do_not_return_from_a_smaller_grid(run):
+    f, grid = grown_twice(run)
+    run.cache.clear(run.cache.list()[0])
+    assert run(f, grid, compute=False) == []
+    assert sorted(entry.result_count for entry in run.cache.list()) == [2, 3]
+
+
+def test_a_grid_still_grows_after_smaller_ones_were_cleared(run):
+    grown_twice(run)
+    for entry in run.cache.list()[1:]:
+        run.cache.clear(entry)
+    assert len(run(scaled({"scale": 9, "reps": 5}), {"size": range(5)}, compute=False)) == 4
+
+
+def test_earlier_releases_find_the_origins_of_a_grown_grid(run):
+    grown_twice(run)
+    shelves = [*run.cache.directory.glob("*/trial-*")]
+    origins = [
+        [{log.name.split("-")[1] for log in k.glob(f"{how}-*.log")} for how in ("same", "from")]
+        for k in shelves
+    ]
+    assert sorted(len(same) for same, _ in origins) == [0, 1, 2]
+    assert all(same == accepted for same, accepted in origins)
+
+
+KEY = "k3y+0123456789abcdef"
+
+
+def stored_bytes(run):
+    return b"".join(k.read_bytes() for k in run.cache.directory.rglob("*") if k.is_file())
+
+
+@pytest.mark.parametrize(
+    "private",
+    [
+        f"http://127.0.0.1/{KEY}/tiles",
+        "http://127.0.0.1/k3y%2B0123456789abcdef",
+        "http://127.0.0.1/?token=of-a-file-0123456789",
+        "postgresql://ann:0123456789@127.0.0.1/fish",
+        "user=ann password=0123456789",
+        (1, KEY),
+    ],
+)
+def test_an_item_with_a_secret_is_not_stored(run, monkeypatch, private):
+    monkeypatch.setenv("MAP_KEY", KEY)
+    public = "http://127.0.0.1:80/?key=cod&mail=ann@example.org"
+    parallelz.map(len, [private, public], cache=run.cache, n=1, progress=False)
+    assert b"0123456789" not in stored_bytes(run)
+    assert [row["item"] for row in run.cache.rows(run.cache.list()[0])] == [None, public]
+
+
+def test_cells_defaults_and_members_with_secrets_are_not_stored(run, monkeypatch):
+    monkeypatch.setenv("MAP_KEY", KEY)
+    source = (
+        "import enum\nclass Service(enum.Enum):\n    MAPS = KEY\n"
+        "def fetch(site=KEY, api_key=None):\n    return len(Service)\n"
+    )
+    cells = [{}, {"site": f"{KEY}/a"}, {"site": {"auth": [KEY]}}, {"site": "open"}]
+    run(defined(source, KEY=KEY)["fetch"], [*cells, {"api_key": "0123456789"}])
+    assert b"0123456789" not in stored_bytes(run)
+    rows = run.cache.rows(run.cache.list()[0])
+    assert [row["site"] for row in rows] == [None, None, None, "open", None]
+
+
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="needs Python 3.15")
+def test_a_dict_may_label_a_value(run):
+    for depth in 1, 2:
+        rows = run(trial(1), {"method": {builtins.frozendict(depth=depth): f"tree {depth}"}})
+        assert rows == [{"method": {"depth": depth}, "result": 0}]
+
+
+def test_a_date_beyond_those_of_python_costs_no_other_item(run):
+    pd, np = pytest.importorskip("pandas"), pytest.importorskip("numpy")
+    items = [pd.Timestamp(np.datetime64("-5000-01-01")), 7]
+    parallelz.map(bool, items, cache=run.cache, n=1, progress=False)
+    rows = run.cache.rows(run.cache.list()[0])
+    assert [row["item"] for row in rows] == ["-5000-01-01T00:00:00", 7]

@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import contextlib
 import datetime
+import functools
 import io
 import itertools
 import os
 import pickle
+import re
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import PurePath
@@ -23,8 +25,9 @@ from parallelz.cache.shelf import CELLS, Shelf
 from parallelz.cache.versions import Version
 from parallelz.ids import digest_of
 from parallelz.serialize.fingerprints.calls import CallKeys
+from parallelz.serialize.fingerprints.live import SECRET_LENGTH_MIN, LiveObjects, may_be_secret
 from parallelz.serialize.functions.keywords import Cells
-from parallelz.serialize.payload import SEEDED, Call
+from parallelz.serialize.payload import SEEDED, SIMPLE_TYPES, Call
 from parallelz.structures.key_table import KEY_BYTES, KeyTable
 
 ITEM = "item"
@@ -34,6 +37,9 @@ LENGTH_MAX = 200  # of a string or tuple among the items of a map
 
 _NUMBERS = frozenset([int, float, complex, bool, type(None)])
 _MARK_MASK = 2**63 - 1
+_SECRET_IN_ADDRESS = re.compile(
+    r"://[^/:\s]*:[^/\s]+@|password=|[?&][\w-]*(key|token|secret)=[^&]{16}", re.IGNORECASE
+)
 
 
 class ItemRecord(NamedTuple):
@@ -53,7 +59,7 @@ class ItemRecord(NamedTuple):
         """Yield a hash of each cell's labels, without end if there are none."""
         if not self.labelled:
             return itertools.repeat(0)
-        labels = zip(*map(self.columns.__getitem__, self.labelled), strict=True)
+        labels = zip(*(hashable(self.columns[k]) for k in self.labelled), strict=True)
         return map(_MARK_MASK.__and__, map(hash, labels))
 
     def only(self, chosen: Sequence[bool]) -> ItemRecord:
@@ -65,6 +71,16 @@ class ItemRecord(NamedTuple):
         )
 
 
+def hashable(column: Sequence[object]) -> Sequence[object]:
+    return column if SIMPLE_TYPES.issuperset(map(type, column)) else [*map(_frozen, column)]
+
+
+def _frozen(value: object) -> object:
+    if type(value) is dict:
+        return frozenset((name, _frozen(each)) for name, each in value.items())
+    return tuple(map(_frozen, value)) if type(value) is tuple else value
+
+
 def item_records(pickles: Iterable[bytes]) -> list[ItemRecord]:
     """Return the records that load, the oldest first."""
     found = []
@@ -72,6 +88,34 @@ def item_records(pickles: Iterable[bytes]) -> list[ItemRecord]:
         with contextlib.suppress(Exception):  # its results then count as having no items
             found.append(ItemRecord(*pickle.loads(data)[: len(ItemRecord._fields)]))
     return sorted(found, key=lambda each: each.time_ns)
+
+
+class Secrets:
+    """Finds the API keys and passwords that must not get to the disk with an item."""
+
+    def __init__(self) -> None:
+        self._live = LiveObjects()
+        values = (os.environ.get(name, "") for name in filter(may_be_secret, os.environ))
+        self._values = [each for each in values if len(each) >= SECRET_LENGTH_MIN]
+
+    def are_in(self, value: object, name: object = None) -> bool:
+        """Return whether the value of an axis, item or entry holds one."""
+        if type(value) is dict:
+            return any(self.are_in(k) or self.are_in(each, k) for k, each in value.items())
+        if type(value) is tuple:
+            return any(self.are_in(each, name) for each in value)
+        if type(value) is not str:
+            return False
+        texts = [value]
+        if "%" in value:
+            from urllib.parse import unquote  # a hit does not need it
+
+            texts.append(unquote(value))
+        return (
+            self._live.is_secret(name, value)
+            or any(secret in text for secret in self._values for text in texts)
+            or (("=" in value or "@" in value) and bool(_SECRET_IN_ADDRESS.search(value)))
+        )
 
 
 class _Known:
@@ -134,13 +178,32 @@ class Items:
     def _record(self, calls: Sequence[Call], first: int, joined: bytes) -> ItemRecord:
         time_ns = self._start_ns + first
         if self._cells is None:
-            return ItemRecord(time_ns, joined, {ITEM: _items_of(calls)}, None, ())
+            items = self._without_secrets(ITEM, _items_of(calls), joined)
+            return ItemRecord(time_ns, joined, {ITEM: items}, None, ())
         grid, defaults = self._cells
         columns = grid.columns(first, first + len(calls), defaults)
+        columns = {k: self._without_secrets(k, each, joined) for k, each in columns.items()}
         # Other defaults, and so the keywords of a partial, may be secrets.
         of_axes = {name: defaults[name] for name in columns if name in defaults}
+        of_axes = {k: each for k, each in of_axes.items() if not self._secrets.are_in(each, k)}
         labelled = sorted(itertools.compress(columns, self._are_dicts))
         return ItemRecord(time_ns, joined, columns, of_axes, labelled)
+
+    def _without_secrets(self, name: str, column: list[object], joined: bytes) -> list[object]:
+        """Put its result's key in place of each private value, so that cells stay distinct."""
+        if _NUMBERS.issuperset(map(type, column)):
+            return column
+        distinct = dict(zip(map(id, column), column, strict=True))
+        if not (private := {k for k, v in distinct.items() if self._secrets.are_in(v, name)}):
+            return column
+        return [
+            joined[k * KEY_BYTES : (k + 1) * KEY_BYTES] if id(each) in private else each
+            for k, each in enumerate(column)
+        ]
+
+    @functools.cached_property
+    def _secrets(self) -> Secrets:
+        return Secrets()
 
 
 def _key_of(*parts: bytes) -> bytes:
@@ -158,6 +221,8 @@ class _Pickler(pickle.Pickler):
     """Turns dates and zones into those of `datetime`, so that records need no other module."""
 
     def reducer_override(self, obj: object) -> Any:  # noqa: ANN401 - as in pickle
+        if isinstance(obj, datetime.date) and not 1 <= obj.year <= datetime.MAXYEAR:
+            return str, (obj.isoformat(),)  # pandas has such years
         if isinstance(obj, datetime.datetime):
             offset = obj.utcoffset()
             zone = None if offset is None else datetime.timezone(offset)

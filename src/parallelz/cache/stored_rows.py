@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from parallelz.cache.shelf import CELLS, NOTES, Shelf, auxiliary_key
-from parallelz.cache.stored_items import ItemRecord, item_records
+from parallelz.cache.stored_items import ItemRecord, hashable, item_records
 from parallelz.errors import SerializationError
 from parallelz.grids.columns import ABSENT, Axis, Columns
 from parallelz.grids.rows import Row, Table
@@ -106,7 +106,7 @@ class _Cells:
         """
         if not self._is_sweep:
             return [*self.places]
-        cells = [*zip(*map(_hashable, self._columns.values()), strict=True)]
+        cells = [*zip(*map(hashable, self._columns.values()), strict=True)]
         places = self.places
         latest = dict.fromkeys(map(cells.__getitem__, places.values()), b"")
         latest.update((cells[places[key]], key) for key in keys if key in places)
@@ -116,20 +116,11 @@ class _Cells:
         """Return the cells of these keys, followed by some without any values."""
         axes, places = {}, [*map(self.places.__getitem__, keys)]
         for name, column in self._columns.items():
-            shown = [None if each is ... else each for each in map(column.__getitem__, places)]
+            values = map(column.__getitem__, places)  # with bytes in the place of a secret
+            shown = [None if each is ... or type(each) is bytes else each for each in values]
             shown += [None] * unknown_count
             axes[name] = Axis(shown, shown, [])
         return Columns(axes, [(*axes,)], len(keys) + unknown_count)
-
-
-def _hashable(column: list[object]) -> list[object]:
-    return column if SIMPLE_TYPES.issuperset(map(type, column)) else [*map(_frozen, column)]
-
-
-def _frozen(value: object) -> object:
-    if type(value) is dict:
-        return frozenset((name, _frozen(each)) for name, each in value.items())
-    return tuple(map(_frozen, value)) if type(value) is tuple else value
 
 
 class _StoredTable(Table):

@@ -57,6 +57,9 @@ def link_logs(
                     shelf.make_room(log.nbytes, spared=earlier.path)
                     shutil.copyfileobj(source, target)
                 os.utime(new, (log.written_s, log.written_s))
+        if how != ACCEPTED:  # releases up to 0.12 take origins only from accepted logs
+            named = {each.origin for each in lacking if each.how == ACCEPTED}
+            _name_origins(shelf, batch, {k.origin for k in lacking} - named - shelf.origins)
 
 
 def copy_results(
@@ -82,10 +85,14 @@ def copy_results(
         os.utime(path, (written_s, written_s))  # which decides between two accepted results
         if any(each.stem == stem for each in shelf.present_logs()):
             remove(path)  # another program has made the same copy meanwhile
-        # A result names its classes by the version that has computed it; see `Shelf.origins`.
-        for origin in earlier.origins - shelf.origins - {earlier.digest}:
-            empty = copy._replace(origin=origin, stem="0", nbytes=0)
-            (shelf.path / empty.name_in(batch, ACCEPTED)).touch(0o600)
+        _name_origins(shelf, batch, earlier.origins - shelf.origins - {earlier.digest})
+
+
+def _name_origins(shelf: Shelf, batch: str, origins: Iterable[bytes]) -> None:
+    """Add an empty log for each of these versions, by which their results name classes."""
+    for origin in origins:
+        empty = Log("", ACCEPTED, origin, "0", 0, 0)
+        (shelf.path / empty.name_in(batch, ACCEPTED)).touch(0o600)
 
 
 def _records_to_copy(
