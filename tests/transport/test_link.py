@@ -1,5 +1,7 @@
 """A peer's end of a link: what it says when, and what it takes."""
 
+from types import SimpleNamespace
+
 import msgspec
 
 from parallelz.protocol.envelope import Envelope, pack
@@ -13,6 +15,7 @@ from parallelz.protocol.messages import (
 )
 from parallelz.protocol.roles import ToClient
 from parallelz.transport.link import ACK_DELAY_S, GREETING_PERIOD_S, UNSENT_ACKS_MAX, LinkEnd
+from parallelz.transport.peer import PeerLink
 
 HELLO = Hello(PROTOCOL_VERSION, "s", "client", "bulk", "token", 0, "", PeerInfo("h", "h", 1))
 decode = msgspec.msgpack.Decoder(Envelope[Hello | Goodbye]).decode
@@ -136,7 +139,7 @@ def test_an_acknowledgement_is_told_again_after_a_break_that_may_have_lost_it():
 
 def test_many_acknowledgements_do_not_wait_for_the_clock():
     link = welcomed()
-    for number in range(1, UNSENT_ACKS_MAX + 1):
-        link.hear(Goodbye("x"), number=number)
-    link._ack_if_many()
+    arrived = [(pack(k + 1, 0, [Goodbye("x")]), []) for k in range(UNSENT_ACKS_MAX)]
+    link.line = SimpleNamespace(receive=lambda *_: arrived)
+    assert len(PeerLink.receive(link)) == UNSENT_ACKS_MAX
     assert link.sent[-1].acknowledged == UNSENT_ACKS_MAX

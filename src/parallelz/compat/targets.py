@@ -5,17 +5,14 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from functools import wraps
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from parallelz.options.values import integer_of, is_bool
 from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import CorrectnessWarning
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
-
-def targets_by_position(*order: str) -> Callable[[Callable[P, R]], Callable[P, R]]:
+def targets_by_position[**P, R](*order: str) -> Callable[[Callable[P, R]], Callable[P, R]]:
     """Return a decorator that lets a method accept ipyparallel's order of arguments.
 
     For example, ``view.push(names, [0, 1])`` then means ``targets=[0, 1]``, although our second

@@ -13,7 +13,7 @@ import signal
 from collections.abc import Callable, Collection, Mapping
 from functools import wraps
 from types import FunctionType
-from typing import Any, ParamSpec, SupportsFloat, SupportsIndex, TypeVar, cast
+from typing import Any, SupportsFloat, SupportsIndex, cast
 
 from parallelz.errors import ClusterError
 from parallelz.system.signals.signal_names import NUMBERS, POSIX_NAMES, name_of
@@ -26,8 +26,6 @@ _FLAGS = {
     **dict.fromkeys(("false", "no", "off", "0"), False),
 }
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
 Countable = str | SupportsIndex
 Measurable = str | SupportsFloat | SupportsIndex
@@ -45,7 +43,9 @@ def nearest(name: str, known: Collection[str]) -> str:
     return f"did you mean {by_lower[near[0]]}?" if near else f"there are {', '.join(known)}"
 
 
-def suggesting_with(advise: Callable[[str], str]) -> Callable[[Callable[P, T]], Callable[P, T]]:
+def suggesting_with[**P, T](
+    advise: Callable[[str], str],
+) -> Callable[[Callable[P, T]], Callable[P, T]]:
     """Return a decorator that adds a hint to a function's TypeError for an unknown keyword.
 
     ``advise(keyword)`` returns the hint, such as today's name for a renamed argument. If it

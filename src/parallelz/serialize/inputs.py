@@ -5,15 +5,17 @@ which names inputs of the task by number. The values come with the task. Each is
 separately, and only the engine unpickles it. When the engine unpickles the arguments inside
 `providing`, each `TaskInput` becomes its value, wherever it occurs in the arguments.
 
-Only one thread may do this at a time: the main thread of an engine.
+Only one thread may do this at a time: the main thread of an engine. Where no task can have
+inputs, as in a key of the cache, `with_values` waits for such results instead.
 """
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Sequence
+import threading
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Literal, cast
+from typing import Any, Literal, cast
 
 from parallelz.errors import SerializationError
 from parallelz.protocol.buffers import Buffer, own_views_of
@@ -38,6 +40,51 @@ class TaskInput:
 
     def __reduce__(self) -> tuple[object, ...]:
         return take, (self.first, self.count, self.how)
+
+
+class InputFailed(BaseException):
+    """Carries the error of a failed task, whose result is an argument, out of the pickler.
+
+    Pickling code reports any `Exception` as a failure to pickle. This is a `BaseException`, so
+    it passes that code, and the user gets the task's own error.
+    """
+
+    def __init__(self, error: Exception) -> None:
+        self.error = error
+
+
+class _PickledCall(threading.local):
+    """Holds, for each thread, the call whose arguments that thread is pickling.
+
+    Pickle passes no context to an `AsyncResult` among the arguments, so the result looks here
+    to register as an input of the call. Until the first result is met, this usually holds only
+    the client's ledger or `NO_INPUTS`, because most calls have no such arguments.
+    """
+
+    current: Any = None
+
+
+pickled_call = _PickledCall()
+NO_INPUTS = object()
+
+
+def run_as_call[T](call: object, dump: Callable[..., T], *args: object) -> tuple[T, object]:
+    """Return ``dump(*args)``, and what the results that it has met have made of `call`."""
+    before, pickled_call.current = pickled_call.current, call
+    try:
+        return dump(*args), pickled_call.current
+    except InputFailed as failed:
+        raise failed.error from None
+    finally:
+        pickled_call.current = before
+
+
+def with_values[T](dump: Callable[..., T], *args: object) -> T:
+    """Return ``dump(*args)``, in which pickling waits for each `AsyncResult` to use its value.
+
+    If such a result has failed, its error is raised.
+    """
+    return run_as_call(NO_INPUTS, dump, *args)[0]
 
 
 class _Inputs:

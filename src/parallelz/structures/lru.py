@@ -4,13 +4,9 @@ from __future__ import annotations
 
 import contextlib
 from collections import OrderedDict
-from typing import TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
-class LRU(OrderedDict[K, V]):
+class LRU[K, V](OrderedDict[K, V]):
     """A dictionary that keeps only the `count_max` entries that were `put` last.
 
     Reading does not change the order.

@@ -113,13 +113,13 @@ def test_ctrl_c_ends_the_wait_after_an_error(back_end, folder, monkeypatch):
 @pytest.mark.linux(reason="only Linux has bare forks")
 @pytest.mark.usefixtures("ctrl_c")
 def test_only_stored_results_count_as_finished_after_ctrl_c(folder, tmp_path, monkeypatch):
-    from parallelz.parallel_map.bare.crew import Crew
+    from parallelz.parallel_map.bare.crew import ForkGroup
 
     def let_the_item_end(crew, _error):
         (folder / "stopping").touch()
         crew.children[0].reap(waits=True)
 
-    monkeypatch.setattr(Crew, "note_longest", let_the_item_end)
+    monkeypatch.setattr(ForkGroup, "note_longest", let_the_item_end)
     program = os.getpid()
 
     def work(number):

@@ -119,8 +119,10 @@ def test_a_frozen_error_is_the_original_in_a_seeded_map(n):
 def test_an_error_starts_no_item_but_keeps_the_running_ones(monkeypatch, capsys):
     monkeypatch.setattr(crew, "PATIENCE_S", 0)
     started, is_running, is_told = [], threading.Event(), threading.Event()
-    explain = crew.Crew._explain_wait
-    monkeypatch.setattr(crew.Crew, "_explain_wait", lambda self: (explain(self), is_told.set()))
+    explain = crew.ThreadGroup._explain_wait
+    monkeypatch.setattr(
+        crew.ThreadGroup, "_explain_wait", lambda self: (explain(self), is_told.set())
+    )
 
     def ask(number):
         started.append(number)

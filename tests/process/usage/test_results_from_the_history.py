@@ -342,6 +342,7 @@ def test_a_direct_task_runs_again_on_the_same_engine(rc: Client, tmp_path: Path)
     pid = first.get(TIMEOUT_S)
     again = rc.resubmit(first)
     assert again.get(TIMEOUT_S) == pid
+    assert (tmp_path / "runs").read_text() == "ran\n" * 2
     assert again.metadata["engine_id"] == rc.ids[1]  # type: ignore[call-overload]
 
 

@@ -6,7 +6,7 @@ import contextlib
 import os
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 
@@ -15,13 +15,11 @@ from parallelz.protocol.messages import AskSaved
 from parallelz.store import saved_maps
 from parallelz.store.saved_requests import Home, Request, serve
 
-T = TypeVar("T")
-
 
 class Ask(Protocol):
     """The type of a function that runs a request on the host with a saved map's files."""
 
-    def __call__(self, request: Request[T], /) -> T:
+    def __call__[T](self, request: Request[T], /) -> T:
         """Run a request on the host that has a saved map's files, and return its answer."""
 
 
@@ -47,7 +45,7 @@ def message_for[T](request: Request[T]) -> Callable[[int], AskSaved]:
 def through(connection: Connection) -> Ask:
     """Return a function that runs requests for a saved map's files on the controller."""
 
-    def ask(request: Request[T]) -> T:
+    def ask[T](request: Request[T]) -> T:
         return request.answer_in(connection.answer_to(message_for(request), msgspec.Raw))
 
     return ask
@@ -71,7 +69,7 @@ def visiting(
 
     with Visit(Site.of(host, python, setup)) as visit:
 
-        def ask(request: Request[T]) -> T:
+        def ask[T](request: Request[T]) -> T:
             function = f"{serve.__module__}:{serve.__name__}"
             return request.answer_in(visit.call(function, msgspec.msgpack.encode(request)))
 

@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache, partial
 from queue import Empty, SimpleQueue
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from parallelz.client.maps.imap import Feed, Group
 from parallelz.client.maps.spare_items import AHEAD_PER_WORKER
@@ -42,7 +42,6 @@ __tracebackhide__ = is_parallelz_error
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 Callback = Callable[[Any], object] | None
 
@@ -359,7 +358,7 @@ _Entry = tuple[_Tasks, int]
 """A task of an imap: its group, and its index there."""
 
 
-class PoolIterator(Iterator[T]):
+class PoolIterator[T](Iterator[T]):
     """The iterator that `Pool.imap` and `Pool.imap_unordered` return.
 
     A thread reads the input as fast as the workers need it. The error of an item is raised in

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import Any
 
-if TYPE_CHECKING:
-    from parallelz.client.wire.pump import Pump
-
-pumps: weakref.WeakSet[Pump] = weakref.WeakSet()
-"""The sending loop of each client that has not been closed yet. Only `closing` changes it."""
+pumps: weakref.WeakSet[Any] = weakref.WeakSet()
+"""The sending loop of each client that has not been closed yet. Only clients change it."""
 
 after_last_client: set[Callable[[], object]] = set()
 """Called whenever the last client has been closed, in the thread that closed it."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from parallelz.engine.tasks.workqueue import QueuedTask
 from parallelz.ids import TaskId, task_id_of
@@ -12,8 +11,6 @@ from parallelz.structures.lru import LRU
 
 FLUSH_TIMEOUT_MS = 1000
 EXPECTED_COUNT_MAX = 10_000  # some tasks run elsewhere after all
-
-T = TypeVar("T")
 
 
 class Tracing:
@@ -35,7 +32,7 @@ class Tracing:
         for number in range(message.first_number, end):
             self.expected.put(task_id_of(message.session_id, number), message)
 
-    def call(self, task: QueuedTask, function: Callable[[QueuedTask], T]) -> T:
+    def call[T](self, task: QueuedTask, function: Callable[[QueuedTask], T]) -> T:
         """Return ``function(task)``, inside an OpenTelemetry span if the task is traced."""
         message = self.expected.pop(task.task_id, None)
         if message is None:

@@ -19,7 +19,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import IO, Protocol, TypeVar
+from typing import IO, Protocol
 
 from parallelz.errors import ClusterError
 from parallelz.launch.batch.environment import (
@@ -34,7 +34,6 @@ from parallelz.system.processes.process_signals import SIGKILL
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 COMMAND_TIMEOUT_S = 30.0
 NOTICE_PERIOD_S = 3.0  # a command that takes longer may be asking for something
@@ -118,7 +117,7 @@ class BatchQueue:
             raise QueueError(f"{command[0]} failed with exit code {done.returncode}: {said}")
         return done.stdout
 
-    def query(self, command: Sequence[str], read: Callable[[str], T]) -> T:
+    def query[T](self, command: Sequence[str], read: Callable[[str], T]) -> T:
         """Run a command, and return its output as parsed by `read`.
 
         Raises

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from parallelz.client.results.output.display import WidgetEcho
 from parallelz.client.results.output.display_data import WIDGET_VIEW
-from parallelz.client.results.output.live_echo import LiveEcho
 from parallelz.client.wire.widgets import WidgetViews
 from parallelz.protocol.messages import WidgetsChanged
 
@@ -15,13 +15,13 @@ class TaskWidgets:
 
     def __init__(self) -> None:
         self._views = WidgetViews(lambda _: None)  # no task waits for the user's input
-        self._echo = LiveEcho(has_headings=False, is_only_copy=True)
+        self._echo = WidgetEcho()
 
     def take(self, news: WidgetsChanged | bytes) -> None:
         if isinstance(news, WidgetsChanged):
             self._views.take(news)
         elif WIDGET_VIEW in (display := msgspec.msgpack.decode(news))["data"]:
-            self._echo.show_widget(display)
+            self._echo.show(display)
 
     def finish(self) -> None:
         self._echo.finish()

@@ -12,7 +12,7 @@ import functools
 import sys
 from collections.abc import Callable
 from types import resolve_bases
-from typing import Any, is_typeddict
+from typing import Any
 
 from parallelz.serialize.inspection import goes_by_value
 from parallelz.serialize.reducers.sentinels import known_as, name_of
@@ -166,13 +166,13 @@ def _construct(name: str, make: functools.partial[Any], module: str) -> object:
     return known_as(name, lambda: eval("make()", {"__name__": module, "make": make}))
 
 
-# -- what cloudpickle omits of slots, enumerations and typed dictionaries --------------
+# -- what cloudpickle omits of slots and enumerations ---------------------------------
 
 
 def completed(kind: Any, found: Any, optional: _Optional) -> object:  # noqa: ANN401
     """Add to cloudpickle's reduce value for a class (`found`) what cloudpickle omits.
 
-    That concerns ``__slots__``, the bases of a `TypedDict`, and the members of an enumeration.
+    That concerns ``__slots__``, and the members of an enumeration.
     """
     if isinstance(kind, enum.EnumMeta):
         return _with_members(kind, found, optional)
@@ -182,8 +182,6 @@ def completed(kind: Any, found: Any, optional: _Optional) -> object:  # noqa: AN
             if "__slots__" in vars(kind) and resolve_bases(bases) == kind.__bases__:
                 # Otherwise its objects get a ``__dict__``, which the sender cannot unpickle.
                 namespace = namespace | {"__slots__": kind.__slots__}
-            if is_typeddict(kind):  # Python 3.11 does not always note the declared bases
-                bases = tuple(base for base in bases if base is not dict)
             return (make, (metaclass, name, bases, namespace, *rest), *others)
         case _:
             return found
