@@ -30,7 +30,6 @@ from hypothesis import HealthCheck, Phase
 from hypothesis import settings as hypothesis_settings
 
 from parallelz import settings
-from parallelz.engine.preloading import libraries
 from parallelz.parallel_map import fallback_notice
 from parallelz.parallel_map.bare.choice import SWITCH_VARIABLE
 from parallelz.serialize.modules import program_settings
@@ -38,6 +37,7 @@ from parallelz.system.imports import hook, snapshots
 from parallelz.system.machine.cores import THREAD_VARIABLES
 from parallelz.system.processes.forks import FORKS_SAFELY, library_with_threads
 from parallelz.system.processes.process_signals import HANG_UP
+from parallelz.worker import libraries
 
 if sys.platform != "win32":
     import resource
@@ -460,7 +460,7 @@ def nothing_is_left(request: pytest.FixtureRequest) -> Iterator[None]:
         kept.keeper.disown()  # so that each test is like a new script
     if notice := sys.modules.get("parallelz.parallel_map.start_notice"):
         notice.start_notice.reset()
-    if progress := sys.modules.get("parallelz.client.results.progress"):
+    if progress := sys.modules.get("parallelz.display.progress"):
         progress.recent_bars.clear()
     deadline_s = time.monotonic() + SETTLE_TIMEOUT_S
     while left := list(

@@ -287,7 +287,7 @@ def test_supervisor_tells_why_an_engine_died(controller: FakeController) -> None
 def test_an_engine_that_hears_no_more_orders_ends(controller: FakeController) -> None:
     # A bug ends the thread that would stop or interrupt its tasks.
     code = (
-        "from parallelz.engine.runtime.output import output; output.take_live = None; print()"
+        "from parallelz.worker.output.capture import output; output.take_live = None; print()"
     )
     controller.tell("bulk", *call("a-1", EXECUTE, code, kind=BOUND))
     controller.value("a-1")

@@ -9,9 +9,9 @@ import traceback
 import pytest
 
 from parallelz.engine.stacks import RUNNER, StackTable, parse_dump, sample, snapshot
-from parallelz.engine.task_stack import COMPILED, TRANSFER, calls_in_task
 from parallelz.engine.tasks import runner
 from parallelz.serialize import payload
+from parallelz.worker.task_stack import COMPILED, TRANSFER, calls_in_task
 
 TIMEOUT_S = 30
 

@@ -7,8 +7,8 @@ from importlib.util import module_from_spec
 
 import pytest
 
-from parallelz.client.results.parts import is_part, join
 from parallelz.client.wire.outgoing.copies import Copies
+from parallelz.items.parts import is_part, join
 from parallelz.parallel_map.bare.board import _number_codes
 from parallelz.parallel_map.comparing import differences
 from parallelz.seeds.seeding import generators_kept

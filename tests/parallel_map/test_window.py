@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from parallelz.client.maps.spare_items import AHEAD_PER_WORKER, STEP_MAX
+from parallelz.items.spare_items import AHEAD_PER_WORKER, STEP_MAX
 from parallelz.parallel_map.window import Window
 
 SEEDS = range(150)

@@ -1,6 +1,6 @@
 """A class may have None as its module, as has `Function("y")` of sympy."""
 
-from parallelz.client.results.parts import kind_of
+from parallelz.items.parts import kind_of
 from parallelz.parallel_map.comparing import differences
 from parallelz.serialize.fingerprints.values import ValueHasher
 

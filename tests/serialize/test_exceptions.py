@@ -11,7 +11,7 @@ import pytest
 from parallelz.errors import CompositeError, EngineError, RemoteError, TaskAborted
 from parallelz.ids import EngineId
 from parallelz.protocol.error_info import ErrorInfo
-from parallelz.protocol.safe_strings import TEXT_LENGTH_MAX
+from parallelz.safe_strings import TEXT_LENGTH_MAX
 from parallelz.serialize import payload
 from parallelz.serialize.exceptions import (
     CHAIN_LENGTH_MAX,

@@ -3,8 +3,9 @@
 This package needs no cluster. A call takes these steps::
 
     serialize.fingerprints   computes the key, from the code, its data and the item
+    lookup                   takes the next steps for a map's calls, on the given `engines`
     storage                  finds the folder of the function's version
-    shelf                    finds the results that are stored there under that key
+    shelf                    finds the results under that key, in its `log_files`
     versions                 compares the versions of a function, as for ``accept=``
     entries                  checks that the files behind a result have not changed, with the
                              help of `files`, `folders` and `questions`
@@ -13,6 +14,8 @@ This package needs no cluster. A call takes these steps::
     messages                 tells the user what was found, and why not more
 
 `stored_items` keeps the items beside the results, and `stored_rows` makes a table of both.
+`described` and `configs` write ``more.json``. `edits` decides which results of another version
+may be taken, and `takeover` links or copies its `logs`, all or none.
 
 Read `entries` first. The cache's other parts stay outside, because imports point down:
 
@@ -20,4 +23,20 @@ Read `entries` first. The cache's other parts stay outside, because imports poin
   that need none.
 * `serialize.fingerprints` has the keys. Saved maps and changes to modules need the same
   digests, and stored results name its modules.
+
+Decisions:
+
+* A file counts by a hash of its content. Databases and data beyond 4 GiB count by inode and
+  time of change. Files of the system, of installed packages, and in their folders of `~/.cache`
+  and `~/.config` are ignored.
+* A string that names a path counts, too, because compiled code opens files unseen. All files of
+  a named folder count, unless the task writes there, or is seen to read there and has no
+  library that reads unseen, such as netCDF4. Listing a large folder is slow, so a map repeats
+  that at intervals, not for each result.
+* On threads, keys must cover objects that cannot be pickled. A web service's client counts by
+  its class, version, address and headers, without its secrets, and a lock only by its type. To
+  see caught errors, the cache listens to `sys.monitoring` from a map's first task that may use
+  the network. If no tool id is free, such tasks are not stored.
+* The number in `parallelz-cache-1` is the format's version. A release leaves the folders of
+  other versions alone.
 """

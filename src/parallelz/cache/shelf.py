@@ -21,11 +21,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from io import BufferedReader
 from pathlib import Path
 
-from parallelz.cache.logs import ACCEPTED, Log, logs_among
-from parallelz.cache.versions import Defaults, More, Version, checked_more
-from parallelz.ids import digest_of
-from parallelz.options.values import size_text
-from parallelz.store.log_files import (
+from parallelz.cache.log_files import (
     AUXILIARY,
     Location,
     Stored,
@@ -35,6 +31,10 @@ from parallelz.store.log_files import (
     records_in,
     removed_if_empty,
 )
+from parallelz.cache.logs import ACCEPTED, Log, logs_among
+from parallelz.cache.versions import Defaults, More, Version, checked_more
+from parallelz.ids import digest_of
+from parallelz.options.values import size_text
 from parallelz.structures.key_table import KeyTable
 from parallelz.system.files import open_fd, privacy, replace
 from parallelz.system.signals.lock_guard import LockGuard

@@ -6,17 +6,17 @@ import contextlib
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
+from parallelz.cache.log_files import AUXILIARY, Stored
 from parallelz.cache.shelf import CELLS, NOTES, Shelf, auxiliary_key
 from parallelz.cache.stored_items import ItemRecord, hashable, item_records
 from parallelz.errors import SerializationError
 from parallelz.grids.columns import ABSENT, Axis, Columns
 from parallelz.grids.rows import Row, Table
 from parallelz.grids.values import shown_as, without_numpy
-from parallelz.protocol.safe_strings import counted, text_of
+from parallelz.safe_strings import counted, text_of
 from parallelz.serialize.payload import SIMPLE_TYPES, pickle_in
 from parallelz.serialize.stored.data_only import DataReader
 from parallelz.serialize.writable_arrays import with_writable_arrays
-from parallelz.store.log_files import AUXILIARY, Stored
 from parallelz.system.memory.gc_pause import collection_paused
 from parallelz.system.output.warn_user import warn_user
 from parallelz.system.signals.signal_errors import pass_on_signal_error

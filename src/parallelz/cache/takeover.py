@@ -12,11 +12,7 @@ import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 
-from parallelz.cache.logs import ACCEPTED, DROPPED, PENDING, Log
-from parallelz.cache.shelf import NOTES, Shelf, auxiliary_key
-from parallelz.cache.versions import Version
-from parallelz.ids import digest_of
-from parallelz.store.log_files import (
+from parallelz.cache.log_files import (
     AUXILIARY,
     HEADER_BYTES,
     Location,
@@ -25,6 +21,10 @@ from parallelz.store.log_files import (
     read_body,
     records_in,
 )
+from parallelz.cache.logs import ACCEPTED, DROPPED, PENDING, Log
+from parallelz.cache.shelf import NOTES, Shelf, auxiliary_key
+from parallelz.cache.versions import Version
+from parallelz.ids import digest_of
 from parallelz.system.files import open_fd, remove, rename
 
 ABANDONED_S = 600.0  # after so long without progress, a takeover counts as killed

@@ -28,7 +28,7 @@ from parallelz.launch import cluster_file, clusters, visitors
 from parallelz.launch.cluster_file import ClusterFacts, ClusterRunning, LaunchedFacts, NoCluster
 from parallelz.launch.config.sections import COMMANDS
 from parallelz.launch.launcher import EngineSet, Launcher
-from parallelz.protocol.safe_strings import counted
+from parallelz.safe_strings import counted
 from parallelz.system.files import open_fd
 from parallelz.system.output import streams
 from parallelz.transport.advice import command_line

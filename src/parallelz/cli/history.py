@@ -19,7 +19,7 @@ from parallelz.controller.history.keys import history_keys
 from parallelz.errors import ClusterError, ParallelzError
 from parallelz.launch.config.files import read_configuration
 from parallelz.options.history import conninfo_of, is_postgresql
-from parallelz.protocol.safe_strings import counted
+from parallelz.safe_strings import counted
 from parallelz.store.interface import scan
 from parallelz.store.sqlite.reader import SqliteReader, up_to_date
 

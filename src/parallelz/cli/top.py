@@ -27,7 +27,7 @@ from parallelz.client.performance import sampling
 from parallelz.client.performance.sampling import as_dict, end_text
 from parallelz.errors import ClusterError
 from parallelz.launch import cluster_file
-from parallelz.protocol.safe_strings import span_text
+from parallelz.safe_strings import span_text
 
 try:
     import curses

@@ -13,8 +13,8 @@ from parallelz.client.performance.sampling import Moment, Rates, rates_of
 from parallelz.options.values import size_text
 from parallelz.protocol.answers import EngineLoad, FailedTask, Overview, Progress, Queue
 from parallelz.protocol.causes import Cause, cause_of, group_failures
-from parallelz.protocol.safe_strings import counted, span_text
 from parallelz.protocol.states import call_name, queued_at, task_counts
+from parallelz.safe_strings import counted, span_text
 
 ENGINE_TITLE = "ENGINE"
 TITLES = {  # titles and alignment of the columns

@@ -244,7 +244,7 @@ def _show_arrivals(
     connection: Connection, n: int, timeout_s: float | None, check: Callable[[], None]
 ) -> None:
     until_s = deadline_of(timeout_s)
-    from parallelz.client.results.progress import Bar  # may take longer than the timeout
+    from parallelz.display.progress import Bar  # may take longer than the timeout
 
     with Bar(n, "engine", done=min(len(connection.ledger.engines), n)) as bar:
         while bar.done < n and (left_s := time_left(until_s)) != 0:

@@ -28,8 +28,8 @@ from parallelz.client.wire.queries import (
     statuses_of,
 )
 from parallelz.ids import TaskId, session_of
-from parallelz.protocol.safe_strings import plain
 from parallelz.protocol.states import QUEUED, RUNNING, STATES, WAITING
+from parallelz.safe_strings import plain
 from parallelz.store.query import (
     COMPARISONS_COUNT_MAX,
     DEPTH_MAX,

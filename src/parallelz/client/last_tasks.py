@@ -16,7 +16,7 @@ from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.queries import OverviewPoller, ask_state
 from parallelz.errors import ClientClosed, ClusterError
 from parallelz.protocol.messages import AskHistory
-from parallelz.protocol.safe_strings import counted
+from parallelz.safe_strings import counted
 from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import ClusterWarning, DataLossWarning
 

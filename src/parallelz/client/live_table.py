@@ -17,8 +17,8 @@ from parallelz.client.wire.queries import OverviewPoller
 from parallelz.errors import ClientClosed, ClusterError, ParallelzError
 from parallelz.protocol.answers import EngineLoad, Overview
 from parallelz.protocol.messages import InterruptEngines
-from parallelz.protocol.safe_strings import counted, span_text
 from parallelz.protocol.states import queued_at, task_counts
+from parallelz.safe_strings import counted, span_text
 
 PERIOD_S = 1.0
 ANSWER_TIMEOUT_S = 3.0

@@ -16,13 +16,13 @@ from urllib.parse import quote
 from parallelz import settings
 from parallelz.client.engines import listed
 from parallelz.client.results.html_table import html_table
-from parallelz.client.results.output.display import show_bundle
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.ledger import Ledger
+from parallelz.display.task_outputs import show_bundle
 from parallelz.ids import EngineId
 from parallelz.ipython_shell import is_notebook
 from parallelz.options.values import size_text
-from parallelz.protocol.safe_strings import brief_repr, counted
+from parallelz.safe_strings import brief_repr, counted
 from parallelz.system.files.paths import with_slashes
 from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import UsageWarning

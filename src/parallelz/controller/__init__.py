@@ -16,4 +16,20 @@ Two shortcuts make a single call return sooner:
 
 While many engines have work ahead, the controller does the opposite: it lets their reports
 gather for up to 20 ms, because it handles many in one turn more cheaply.
+
+Decisions:
+
+* The controller does not wait forever for the history. After 10 s of failed recording, it
+  acknowledges envelopes anyway, with a warning. Otherwise a full disk would make clients and
+  engines run out of memory.
+* An engine is recorded before its first task, and its loss is recorded after its last task
+  (`restart.losses`). A new controller waits only for the engines that the history lists. If
+  one were missing there, its tasks would run again.
+* There is only one way to rejoin. If a peer returns after the controller has given it up, the
+  controller presents itself as a new one (`links.sessions`). A second procedure for this
+  rare case would seldom run, and so would hide its bugs.
+* The controller keeps no results, or its memory would grow with each task. If a task needs a
+  result that was already delivered, the controller asks the client for it.
+* The controller syncs each result of a saved map to disk before it reports the task as
+  finished. It writes in groups, and engines continue until 256 MiB wait for the disk.
 """

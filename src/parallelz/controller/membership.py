@@ -37,7 +37,7 @@ from parallelz.protocol.messages import (
     SayHello,
     Welcome,
 )
-from parallelz.protocol.safe_strings import printable
+from parallelz.safe_strings import printable
 from parallelz.scheduler.events import ClientForgotten, EngineArrived, EngineReachability
 from parallelz.system.files.descriptors import LIMIT_ADVICE, open_files_max
 from parallelz.system.output.last_words import quote_of_rank

@@ -7,4 +7,9 @@ while a page is open, reads the history from its file, and runs at low priority.
 answers come from `live_state` (the present), `records` and `stream` (the past), and `failures`.
 The pages are in `pages/`: plain JavaScript modules that need neither a build step nor a
 network.
+
+Decisions:
+
+* It describes arguments and results without unpickling them.
+* It asks a running controller for a history that lies on a network file system.
 """

@@ -10,7 +10,7 @@ import itertools
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from parallelz.protocol.safe_strings import brief_repr
+from parallelz.safe_strings import brief_repr
 
 ABSENT: Final = object()
 """Stands for the value of an axis in a cell that lacks it."""

@@ -14,7 +14,7 @@ from typing import Any
 from parallelz.errors import RemoteError
 from parallelz.grids.columns import ABSENT, Columns, dicts_of
 from parallelz.grids.values import SIMPLE_TYPES
-from parallelz.protocol.safe_strings import counted, text_of
+from parallelz.safe_strings import counted, text_of
 from parallelz.structures.dicts import DICTS
 from parallelz.warning_categories import CorrectnessWarning, ParallelzWarning, UsageWarning
 

@@ -16,7 +16,7 @@ from parallelz.parallel_map.checking import Check
 from parallelz.parallel_map.destination import Destination
 from parallelz.parallel_map.new_inputs import noting_new_inputs
 from parallelz.parallel_map.stored import cache_for, edits_to, open_map
-from parallelz.protocol.safe_strings import counted
+from parallelz.safe_strings import counted
 from parallelz.serialize.fingerprints.uses import Use
 from parallelz.system.output.safe_writes import write_news
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import io
 from collections.abc import Callable, Generator, Iterable, Iterator
 
-from parallelz.client.maps.arguments import length_of
 from parallelz.errors import is_parallelz_error
+from parallelz.items.arguments import length_of
 from parallelz.parallel_map.destination import Destination
 from parallelz.pitfalls.linter import check_results
 from parallelz.serialize.by_value.walk import used_by, walk

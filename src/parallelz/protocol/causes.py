@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
-from parallelz.protocol.safe_strings import without_numbers
+from parallelz.safe_strings import without_numbers
 
 MESSAGE_LENGTH_MAX = 300
 

@@ -33,7 +33,7 @@ from parallelz.protocol.buffers import (
     view_of,
 )
 from parallelz.protocol.messages import Message
-from parallelz.protocol.safe_strings import plain, sendable_text
+from parallelz.safe_strings import plain, sendable_text
 
 Item = tuple[Message, Sequence[Buffer]]
 

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 
 from parallelz.ids import EngineId, SessionId
 from parallelz.protocol.messages import EngineInfo
-from parallelz.protocol.safe_strings import clip
+from parallelz.safe_strings import clip
 from parallelz.scheduler.batch import Batch, Failure
 from parallelz.scheduler.events import Warn
 from parallelz.structures.lru import LRU

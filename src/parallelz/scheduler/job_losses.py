@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from parallelz.protocol.messages import EngineDied, PeerInfo
-from parallelz.protocol.safe_strings import counted
+from parallelz.safe_strings import counted
 
 CLOCK_MARGIN_S = 5.0  # between our clock and that of a job
 

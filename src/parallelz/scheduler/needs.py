@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from parallelz.ids import EngineId
 from parallelz.protocol.messages import EngineInfo, Offer
-from parallelz.protocol.safe_strings import printable
+from parallelz.safe_strings import printable
 from parallelz.scheduler.batch import Batch
 
 

@@ -21,7 +21,6 @@ from parallelz.protocol.answers import (
     StoryLine,
 )
 from parallelz.protocol.first_errors import FIRST_ATTEMPT, RETRIED, headline
-from parallelz.protocol.safe_strings import span_text
 from parallelz.protocol.states import (
     DONE,
     FAILED,
@@ -31,6 +30,7 @@ from parallelz.protocol.states import (
     call_name,
     step_text,
 )
+from parallelz.safe_strings import span_text
 from parallelz.scheduler.alarms import Alarm
 from parallelz.scheduler.batch import Batch
 from parallelz.scheduler.dependencies import NAMED_COUNT_MAX

@@ -17,4 +17,15 @@ Read `payload` first, for arguments and results, and then `functions.definitions
 `fingerprints` computes the keys of cached results, and `stored` reads those of other programs.
 
 Stored pickles name the functions of this package; see `parallelz.compat.moved_modules`.
+
+Decisions:
+
+* The items of a slice are pickled separately, and only their classes are written once
+  (`item_pickler`). In a single pickle, the items would share objects and fail together, and
+  the controller could not divide the slice among engines.
+* A map's large data is sent apart from its function, as *parts*. If 1,000 items refer to one
+  table, the table travels once, and each task maps its memory with copy-on-write. The buffers
+  of a large function are parts, too, or a loop over `partial(f, table, step)` would send the
+  table at each step (`functions.frames`). If the program has mapped a file for reading,
+  local workers map the same file instead of getting a copy (`system.memory.mapped_files`).
 """

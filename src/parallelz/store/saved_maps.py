@@ -1,4 +1,4 @@
-"""Keeps the maps of ``save_as=`` until the user deletes them, in `log_files`.
+"""Keeps the maps of ``save_as=`` until the user deletes them, in `cache.log_files`.
 
 ::
 
@@ -32,11 +32,11 @@ from typing import Literal
 import msgspec
 
 from parallelz import settings
+from parallelz.cache.log_files import AUXILIARY, pieces_of, removed_if_empty
 from parallelz.ids import SessionId, digest_of
 from parallelz.protocol.buffers import Frame
 from parallelz.protocol.messages import TaskEnded, TaskOptions
-from parallelz.protocol.safe_strings import brief_repr
-from parallelz.store.log_files import AUXILIARY, pieces_of, removed_if_empty
+from parallelz.safe_strings import brief_repr
 from parallelz.system.files import open_fd, rename
 from parallelz.system.files.privacy import command_to_protect, is_private, make_private_dir
 from parallelz.system.files.syncing import sync_file, sync_folder

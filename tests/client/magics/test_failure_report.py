@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from parallelz import RemoteError
-from parallelz.client.magics.error_display import FailureReport
+from parallelz.display.error_display import FailureReport
 
 TRACEBACK = """\
 Traceback (most recent call last):

@@ -24,7 +24,7 @@ from parallelz import (
     RemoteError,
     TaskAborted,
 )
-from parallelz.client.results import progress
+from parallelz.display import progress
 
 
 def add(x: int, y: int) -> int:

@@ -14,11 +14,11 @@ from helpers_client import TIMEOUT_S
 from helpers_script import Said, scripted
 
 from parallelz import Client
-from parallelz.client.results import progress
 from parallelz.client.results.estimate import Estimate
-from parallelz.client.results.progress import Bar
 from parallelz.client.results.task_group import places_of
 from parallelz.client.wire.pending.submission import Answer, Submission
+from parallelz.display import progress
+from parallelz.display.progress import Bar
 from parallelz.ids import EngineId
 from parallelz.protocol.messages import AskState, Message, Reply, TaskEnded
 from parallelz.serialize.payload import PLAIN

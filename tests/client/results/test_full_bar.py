@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from parallelz.client.results import progress
+from parallelz.display import progress
 
 
 class Terminal(io.TextIOWrapper):

@@ -10,7 +10,7 @@ import pytest
 from helpers_client import TIMEOUT_S, ThreadCluster
 
 from parallelz import Client, CompositeError, DirectView, LoadBalancedView
-from parallelz.client.results.item_notes import numbers_text
+from parallelz.display.item_notes import numbers_text
 
 
 def whole(text: str) -> int:

@@ -6,8 +6,9 @@ from msgspec.structs import replace
 from parallelz import Cluster, ClusterError
 from parallelz.cli import ipenginez
 from parallelz.engine.options import EngineOptions
-from parallelz.engine.preloading import choice, libraries
+from parallelz.engine.preloading import choice
 from parallelz.options.option import from_json, to_json
+from parallelz.worker import libraries
 
 
 @pytest.fixture(autouse=True)

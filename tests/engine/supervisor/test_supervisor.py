@@ -22,7 +22,6 @@ from parallelz.engine.crash_log.log import CrashLog
 from parallelz.engine.options import EngineOptions
 from parallelz.engine.slots import Slot
 from parallelz.engine.supervisor.children import PAUSE_MIN_S, Child
-from parallelz.engine.supervisor.exit_causes import EXIT_STARTUP
 from parallelz.ids import SessionId, TaskId
 from parallelz.options.option import as_arguments, to_json
 from parallelz.protocol.messages import (
@@ -36,6 +35,7 @@ from parallelz.protocol.messages import (
 from parallelz.system.processes.children import keep_by_pid
 from parallelz.system.processes.descendants import ProcessTree, UsageMeter, memory_of
 from parallelz.system.processes.process_signals import SIGKILL
+from parallelz.worker.exit_causes import EXIT_STARTUP
 
 if sys.platform != "win32":
     import resource

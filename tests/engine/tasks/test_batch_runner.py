@@ -15,7 +15,6 @@ from helpers_queue import batch_of
 
 from parallelz.client.wire.outgoing.slicing import number_slices
 from parallelz.engine.crash_log.log import CrashLog
-from parallelz.engine.runtime.namespace import Main
 from parallelz.engine.tasks import batch_runner
 from parallelz.engine.tasks.batch_runner import BatchRunner
 from parallelz.engine.tasks.results import Results
@@ -31,6 +30,7 @@ from parallelz.serialize.functions.definitions import FunctionTable
 from parallelz.serialize.item_pickler import ItemPickler
 from parallelz.transport.arena import Arena
 from parallelz.transport.shared_memory import Leases
+from parallelz.worker.namespace import Main
 
 ME = SessionId("me")
 
@@ -159,7 +159,7 @@ def test_a_task_that_fails_is_the_last_one_for_now(stage: Stage) -> None:
 
 def test_what_a_task_prints_is_reported_with_it(stage: Stage) -> None:
     def show(x: int) -> None:
-        from parallelz.engine.runtime.output import output
+        from parallelz.worker.output.capture import output
 
         if x == 1:
             print("one", file=output.stdout)
@@ -296,7 +296,7 @@ def test_an_odd_result_among_numbers_keeps_its_value_and_type(stage, usual, odd)
 @pytest.mark.parametrize("usual", [7, (7, 0.5)])
 def test_errors_output_and_interrupts_among_numbers_belong_to_their_tasks(stage, usual):
     def run(x):
-        from parallelz.engine.runtime.output import output
+        from parallelz.worker.output.capture import output
 
         if x == 300:
             print("here", file=output.stdout)

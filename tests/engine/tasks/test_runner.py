@@ -10,7 +10,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from parallelz.engine.runtime.namespace import Main
 from parallelz.engine.tasks.runner import Runner
 from parallelz.engine.tasks.workqueue import QueuedTask
 from parallelz.errors import (
@@ -29,6 +28,7 @@ from parallelz.serialize.functions.definitions import FunctionTable, named_defin
 from parallelz.serialize.inputs import TaskInput
 from parallelz.serialize.payload import BOUND, CHUNK, PLAIN
 from parallelz.serialize.references import Reference
+from parallelz.worker.namespace import Main
 
 
 class Stage:

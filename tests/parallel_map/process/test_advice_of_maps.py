@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 import parallelz
-from parallelz.client.results.error_text import error_text
+from parallelz.display.error_text import error_text
 from parallelz.parallel_map.cluster.lost_forks import LostForks
 
 pytestmark = pytest.mark.process

@@ -11,7 +11,7 @@ import pytest
 
 import parallelz
 from parallelz.client.maps import imap
-from parallelz.client.maps.spare_items import is_fixed, spare_count
+from parallelz.items.spare_items import is_fixed, spare_count
 from parallelz.parallel_map import slow_maps, window
 from parallelz.parallel_map.bare import lazy_run
 from parallelz.system.unsharing.files import OpenFiles

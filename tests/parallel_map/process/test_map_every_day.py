@@ -13,8 +13,8 @@ import pytest
 
 import parallelz
 from parallelz.client.maps import backlog
-from parallelz.client.results import progress
 from parallelz.client.results.map_results import AsyncMapResult
+from parallelz.display import progress
 from parallelz.parallel_map import finished, start_notice
 from parallelz.parallel_map.bare import lazy_run
 from parallelz.parallel_map.cluster.providers import kept_cluster

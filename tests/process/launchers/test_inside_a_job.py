@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from helpers_launchers import TIMEOUT_S
 
-from parallelz.launch.idle_nodes import mention_idle_nodes
+from parallelz.worker.idle_nodes import mention_idle_nodes
 
 pytestmark = [pytest.mark.process, pytest.mark.linux(reason="the workers must be forks")]
 

@@ -177,7 +177,7 @@ def test_a_script_ends_with_the_cause(tmp_path: Path, code: str, cause: str) -> 
         "import parallelz.parallel_map.map_call as ours\n"
         "ours.check_sequences = None\n"
         "parallelz.map(abs, [1])",
-        "import parallelz.client.maps.partition as ours\n"
+        "import parallelz.items.partition as ours\n"
         "parallelz.map(lambda x: ours.columns(None), [1], context='threads')",
     ],
 )

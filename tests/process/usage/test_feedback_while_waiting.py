@@ -12,7 +12,8 @@ import pytest
 from helpers_gate import wait_at
 
 from parallelz import CompositeError
-from parallelz.client.results import call_display, progress
+from parallelz.client.results import call_display
+from parallelz.display import progress
 from parallelz.serialize.modules.program_settings import _SETTINGS
 from parallelz.system.output import log_relay
 

@@ -9,7 +9,7 @@ from unittest.mock import patch
 import pytest
 
 from parallelz import CorrectnessWarning
-from parallelz.client.results.parts import cut, join
+from parallelz.items.parts import cut, join
 from parallelz.serialize import payload
 from parallelz.serialize.fingerprints.values import ValueHasher
 from parallelz.serialize.reducers import tensors

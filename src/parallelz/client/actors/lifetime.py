@@ -12,7 +12,7 @@ from parallelz.client.last_tasks import NOTICE_S
 from parallelz.client.wire.connection import Connection
 from parallelz.errors import ClientClosed, ClusterError
 from parallelz.ids import SessionId, TaskId
-from parallelz.protocol.safe_strings import text_of
+from parallelz.safe_strings import text_of
 from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import ClusterWarning, DataLossWarning
 

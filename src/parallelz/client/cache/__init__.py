@@ -1,7 +1,7 @@
 """Calls with ``cache=`` on a cluster; the client's side of `parallelz.cache`.
 
-Read `calls` first. `lookup` finds the results of calls, also before a cluster starts, and
-`results` stores new results as they arrive.
+Read `calls` first. `parallelz.cache.lookup` finds the results of calls, also before a cluster
+starts, and `results` stores new results as they arrive.
 
 A result also depends on the files that its task has used. The engine lists them inside the
 pickle of the result (`serialize.fingerprints.agreement`). If the client shares the engines'

@@ -56,8 +56,8 @@ def register(shell: Shell, find_view: Callable[[], DirectView], suffix: str) -> 
     Each call of a magic runs on the view that `find_view` returns at that time.
     """
     from parallelz.client.magics.completion import complete_keys
-    from parallelz.client.magics.error_display import show_users_lines
     from parallelz.client.magics.parallel_magics import ParallelMagics
+    from parallelz.display.error_display import show_users_lines
 
     ParallelMagics(shell, find_view, suffix).register()
     complete_keys(shell)

@@ -9,10 +9,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
 from typing import Any
 
-from parallelz.client.results.output.display import HeadedWriter, is_one_line
-from parallelz.client.results.output.display_data import KINDS
-from parallelz.client.results.output.live_lines import NotebookLines, live_lines
 from parallelz.client.results.output.reader import OutputReader
+from parallelz.display.display_data import KINDS
+from parallelz.display.live_lines import NotebookLines, live_lines
+from parallelz.display.task_outputs import HeadedWriter, is_one_line
 from parallelz.ids import ranges_text
 
 HOLD_S = 0.2

@@ -1,6 +1,6 @@
 """The code that all maps on a cluster share, whether a view, a pool or an executor runs them.
 
-`partition` reads and divides the input, `imap` feeds lazy maps, and `reduction` combines the
+`parallelz.items` reads and divides the input. `imap` feeds lazy maps, and `reduction` combines
 results. `map_function` adds the parts of the script that the function finds without naming
 them, such as ``limit`` in ``query("a < @limit")``.
 

@@ -6,14 +6,14 @@ from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
 
-from parallelz.client.maps.spare_items import (
+from parallelz.client.results.held import buffer_bytes
+from parallelz.client.results.task_group import TaskRef
+from parallelz.items.spare_items import (
     UNFINISHED_PER_WORKER,
     WAITING_BYTES_MAX,
     WAITING_PER_WORKER_MAX,
     spare_count,
 )
-from parallelz.client.results.held import buffer_bytes
-from parallelz.client.results.task_group import TaskRef
 from parallelz.serialize.lazy_input.passive import are_in_memory
 
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
 from parallelz.protocol.answers import Frame
-from parallelz.protocol.safe_strings import span_text
+from parallelz.safe_strings import span_text
 
 SHARE_MIN = 0.001  # narrower boxes are left out
 ROW_PX = 19

@@ -14,7 +14,7 @@ from parallelz.client.performance.stacks import request_stacks
 from parallelz.client.wire.connection import Connection
 from parallelz.ids import EngineId
 from parallelz.protocol.answers import Frame, Stack, Stacks
-from parallelz.protocol.safe_strings import counted, printable, span_text
+from parallelz.safe_strings import counted, printable, span_text
 from parallelz.system.imports.installations import SITE_FOLDERS
 
 ROWS_COUNT_MAX = 12

@@ -24,8 +24,8 @@ from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.queries import Record
 from parallelz.options.values import size_text
 from parallelz.protocol.messages import EngineInfo
-from parallelz.protocol.safe_strings import clip, counted, runtime_text, span_text
 from parallelz.protocol.states import ABORTED, DONE, FAILED, UNFINISHED, is_failure, state_of
+from parallelz.safe_strings import clip, counted, runtime_text, span_text
 from parallelz.system.imports.installations import may_name_site_folder
 from parallelz.system.python.packages import canonical_name, package_listing, versions_in
 

@@ -17,16 +17,16 @@ from parallelz.client.results.deadlines import deadline_of, time_left
 from parallelz.client.results.debugger import debug_stopped
 from parallelz.client.results.failure_table import Summary, failure_line
 from parallelz.client.results.output.live_echo import LiveEcho
-from parallelz.client.results.output.live_lines import live_lines
 from parallelz.client.results.task_group import TaskRef
 from parallelz.client.wire.connection import Connection, Request
 from parallelz.client.wire.pending.held_result import HeldResult
 from parallelz.client.wire.pending.submission import Answer, Submission
+from parallelz.display.live_lines import live_lines
 from parallelz.errors import RemoteError
 from parallelz.ids import TaskId
 from parallelz.protocol.messages import AskState
-from parallelz.protocol.safe_strings import counted
 from parallelz.protocol.states import FAILED, is_failure, state_of
+from parallelz.safe_strings import counted
 from parallelz.system.output import footer
 from parallelz.system.output.safe_writes import write_safely
 from parallelz.system.python.lending import is_on_engine
@@ -244,7 +244,7 @@ class CallDisplay:
 
 class _Progress:
     def __init__(self, tasks: Tasks, label: str) -> None:
-        from parallelz.client.results.progress import Bar
+        from parallelz.display.progress import Bar
 
         self._tasks, self._connection = tasks, tasks._connection
         self._bar = Bar(len(tasks), "task", label or tasks._names(), done=tasks.progress)

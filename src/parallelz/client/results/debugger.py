@@ -11,12 +11,12 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from parallelz.client.results.cancelling import cancel_soon
-from parallelz.client.results.debugger_time import last_closed_s
 from parallelz.client.results.outcomes import Failed, outcome_of
 from parallelz.client.results.output.reader import OutputReader
 from parallelz.client.results.task_group import TaskRef, has_failed, places_of
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.debugger import Debugged
+from parallelz.display.debugger_time import last_closed_s
 from parallelz.errors import NothingToDebug, is_parallelz_error
 from parallelz.ids import EngineId, number_of
 from parallelz.ipython_shell import is_notebook, running_shell

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, fields
 from typing import Literal, NoReturn
 
-from parallelz.protocol.safe_strings import counted
+from parallelz.safe_strings import counted
 
 Shape = Literal["single", "list", "map", "joined"]
 

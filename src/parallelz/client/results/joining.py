@@ -6,11 +6,11 @@ from collections.abc import Iterable, Iterator
 
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.detached import DetachedResult
-from parallelz.client.results.parts import is_part, items_of, join
 from parallelz.client.results.task_group import TaskRef
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import is_parallelz_error
+from parallelz.items.parts import is_part, items_of, join
 from parallelz.serialize.inputs import How
 
 __tracebackhide__ = is_parallelz_error

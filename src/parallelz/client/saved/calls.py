@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
+from parallelz.cache.log_files import Stored
 from parallelz.client.saved.saved_map import SavedMap
 from parallelz.client.wire.outgoing.slicing import PreparedTask
 from parallelz.errors import NotRecorded
@@ -15,7 +16,6 @@ from parallelz.protocol.buffers import Frame, view_of
 from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.payload import Payload
 from parallelz.store.deduplication import CHUNK_BYTES_MIN, Deduplicator, Extent, restored
-from parallelz.store.log_files import Stored
 from parallelz.store.saved_maps import key_of
 
 _Data = bytes | list[list[Extent]]

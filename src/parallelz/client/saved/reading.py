@@ -9,7 +9,6 @@ from collections.abc import Sequence
 from itertools import batched, chain
 from typing import Any
 
-from parallelz.client.results.item_notes import note_on, numbers_text
 from parallelz.client.results.map_results import AsyncMapResult
 from parallelz.client.results.outcomes import Failed, outcome_of
 from parallelz.client.results.recorded import STORE_ERROR, AsyncHubResult, RecordedTask, look_up
@@ -20,6 +19,7 @@ from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.submission import Answer
 from parallelz.client.wire.queries import IDS_COUNT_MAX, known_statuses
+from parallelz.display.item_notes import note_on, numbers_text
 from parallelz.errors import (
     CompositeError,
     RemoteError,

@@ -9,13 +9,13 @@ from itertools import chain
 from pathlib import Path
 from typing import Any
 
+from parallelz.cache.log_files import AUXILIARY, Location, Stored
 from parallelz.client.saved.hosts import Ask, ask_here
 from parallelz.client.saved.transfers import Meter, RemoteShelf
 from parallelz.errors import ClientClosed, ClusterError, SerializationError
 from parallelz.ids import TaskId
 from parallelz.protocol.buffers import Frame
 from parallelz.protocol.messages import TaskEnded
-from parallelz.store.log_files import AUXILIARY, Location, Stored
 from parallelz.store.saved_maps import (
     decode_end,
     failure_key,

@@ -7,11 +7,11 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
+from parallelz.cache.log_files import Location, Stored
 from parallelz.client.saved.hosts import Ask, own_home
 from parallelz.client.saved.results import Results
 from parallelz.client.saved.transfers import Meter, RemoteShelf
 from parallelz.ids import TaskId, task_id_of
-from parallelz.store.log_files import Location, Stored
 from parallelz.store.saved_maps import About, Attempt, digest_of_name, key_of
 from parallelz.store.saved_requests import Open, Write
 

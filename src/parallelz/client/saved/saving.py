@@ -14,9 +14,8 @@ from pathlib import Path
 
 import msgspec
 
-from parallelz.cache.storage import name_of
+from parallelz.cache.storage import shelf_name
 from parallelz.client import history
-from parallelz.client.maps.partition import items_named
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.results.map_results import MapOptions
 from parallelz.client.results.task_group import TaskRef
@@ -32,6 +31,7 @@ from parallelz.client.wire.outgoing.slicing import PreparedTask
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import ClientClosed, ClusterError, SerializationError
 from parallelz.ids import TaskId, number_of, parse_task_id
+from parallelz.items.partition import items_named
 from parallelz.protocol.messages import TaskOptions
 from parallelz.serialize.functions.whole_script import without_script
 from parallelz.serialize.payload import Call
@@ -71,7 +71,7 @@ def submit_saved(
     tasks = prepared(connection, connection.fixed(function), calls)
     given = without_script(original_of(function))
     reading = how["ordered"], how["return_exceptions"]
-    about = About(name, name_of(given), len(tasks), options, *reading)
+    about = About(name, shelf_name(given), len(tasks), options, *reading)
     before = None
     try:
         draft = _created(ask, Create(home, about))

@@ -8,10 +8,10 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
+from parallelz.cache.log_files import Location, Stored, pieces_of, read_body
 from parallelz.client.saved.hosts import Ask
 from parallelz.client.wire.queries import IDS_COUNT_MAX
 from parallelz.options.values import size_text
-from parallelz.store.log_files import Location, Stored, pieces_of, read_body
 from parallelz.store.saved_maps import ShelfName, new_log_name
 from parallelz.store.saved_requests import PAGE_BYTES, Entry, Range, Read, Scan, Verify, Write
 from parallelz.system.output.safe_writes import write_news

@@ -17,15 +17,14 @@ from queue import Empty, SimpleQueue
 from typing import Any, cast
 
 from parallelz.client.maps.imap import Feed, Group
-from parallelz.client.maps.spare_items import AHEAD_PER_WORKER
 from parallelz.client.results.cancelling import cancel_soon
 from parallelz.client.results.deadlines import deadline_of, time_left
 from parallelz.client.results.outcomes import Failed
-from parallelz.client.results.output.display_data import KINDS
 from parallelz.client.results.output.reader import OutputReader
 from parallelz.client.results.task_group import places_of
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.submission import Submission
+from parallelz.display.display_data import KINDS
 from parallelz.errors import (
     ClientClosed,
     ClusterError,
@@ -33,6 +32,7 @@ from parallelz.errors import (
     as_original,
     is_parallelz_error,
 )
+from parallelz.items.spare_items import AHEAD_PER_WORKER
 from parallelz.serialize.writable_arrays import with_writable_arrays
 from parallelz.system.output.safe_writes import write_safely
 from parallelz.system.processes.locks import lock_of_process

@@ -20,7 +20,7 @@ from parallelz.launch.launcher import EngineSet
 from parallelz.launch.retry_limit import Attempts
 from parallelz.protocol.answers import Overview
 from parallelz.protocol.messages import DrainEngines
-from parallelz.protocol.safe_strings import counted
+from parallelz.safe_strings import counted
 from parallelz.scheduler.demand import Change, Demand
 from parallelz.system.backoff import Backoff
 

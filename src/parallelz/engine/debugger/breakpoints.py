@@ -13,17 +13,17 @@ from functools import partial
 from types import FrameType
 from typing import Any
 
-from parallelz.engine.debugger.hooks import catch_breakpoints
 from parallelz.engine.debugger.post_mortem import KeptErrors
 from parallelz.engine.debugger.remote_io import RemoteIO, Say
 from parallelz.engine.options import EngineOptions
-from parallelz.engine.runtime.namespace import main_module
-from parallelz.engine.runtime.output import output
-from parallelz.engine.runtime.user_frames import users_part
 from parallelz.ids import SessionId, TaskId, number_of, session_of
 from parallelz.protocol.messages import DebuggerSaid, TellDebugger
-from parallelz.protocol.safe_strings import span_text, text_of
+from parallelz.safe_strings import span_text, text_of
 from parallelz.structures.lru import LRU
+from parallelz.worker.breakpoint_hooks import catch_breakpoints
+from parallelz.worker.namespace import main_module
+from parallelz.worker.output.capture import output
+from parallelz.worker.user_frames import users_part
 
 CLIENTS_COUNT_MAX = 1000
 

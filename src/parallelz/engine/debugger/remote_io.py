@@ -11,7 +11,7 @@ from typing import Literal
 
 from parallelz.ids import TaskId
 from parallelz.protocol.messages import DebuggerSaid, TellDebugger
-from parallelz.protocol.safe_strings import clip, sendable_text
+from parallelz.safe_strings import clip, sendable_text
 from parallelz.system.processes.own_signals import WAIT_MAX_S
 
 TEXT_LENGTH_MAX = 1_000_000  # characters per prompt

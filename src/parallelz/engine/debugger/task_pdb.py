@@ -13,9 +13,9 @@ from IPython.core.completer import IPCompleter
 from IPython.core.debugger import Pdb
 
 from parallelz.engine.debugger.remote_io import RemoteIO
-from parallelz.engine.runtime.namespace import current_shell
-from parallelz.engine.runtime.user_frames import is_below_task, is_ours
 from parallelz.ipython_shell import running_shell
+from parallelz.worker.namespace import current_shell
+from parallelz.worker.user_frames import is_below_task, is_ours
 
 Stack = list[tuple[FrameType, int]]
 

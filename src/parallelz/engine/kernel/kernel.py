@@ -28,15 +28,15 @@ from IPython.utils.tokenutil import token_at_cursor
 from jupyter_client.session import Session
 
 from parallelz.engine.engine import Engine
-from parallelz.engine.runtime.cell_output import CellOutput
-from parallelz.engine.runtime.hints import add_hint
-from parallelz.engine.runtime.namespace import current_shell
-from parallelz.engine.runtime.output import output
-from parallelz.engine.runtime.user_frames import files_to_skip
 from parallelz.engine.tasks.runner import MainThreadCall
 from parallelz.serialize.exceptions import describe
 from parallelz.transport.kernel_sockets import KernelSockets
 from parallelz.transport.security import write_private
+from parallelz.worker.hints import add_hint
+from parallelz.worker.namespace import current_shell
+from parallelz.worker.output.capture import output
+from parallelz.worker.output.cell_output import CellOutput
+from parallelz.worker.user_frames import files_to_skip
 
 logger = logging.getLogger(__name__)
 

@@ -1,4 +1,4 @@
-"""Lets a kept cluster's idle engines make the `early_imports` that the last map needed."""
+"""Lets a kept cluster's idle engines make the early imports that the last map needed."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ import msgspec
 
 from parallelz.engine.options import EngineOptions
 from parallelz.engine.preloading.choice import shared_modules
-from parallelz.engine.preloading.early_imports import import_parts, parts_among
 from parallelz.engine.preloading.variables import watch_variables
-from parallelz.engine.runtime.program_packages import program
+from parallelz.worker.early_imports import import_parts, parts_among
+from parallelz.worker.program_packages import program
 
 
 class _Note(msgspec.Struct, frozen=True):

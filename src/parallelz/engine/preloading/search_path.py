@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from importlib.machinery import PathFinder
 from typing import Any, SupportsIndex
 
-from parallelz.engine.runtime.output import output
+from parallelz.worker.output.capture import output
 
 _files: dict[str, str] = {}  # of the preloaded packages
 _seen: set[str] = set()  # directories; many tasks insert the same one again

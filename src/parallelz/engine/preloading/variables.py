@@ -13,9 +13,9 @@ import sys
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from parallelz.engine.runtime.output import output
 from parallelz.engine.tasks.thread_pools import native_pools
 from parallelz.system.machine.cores import THREAD_VARIABLES
+from parallelz.worker.output.capture import output
 
 _POOLS = {  # as threadpoolctl names them
     "OMP_NUM_THREADS": "openmp",

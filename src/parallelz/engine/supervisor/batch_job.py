@@ -19,13 +19,13 @@ from pathlib import Path
 from types import FrameType
 
 from parallelz.engine.options import PASSED_ON
-from parallelz.engine.supervisor.exit_causes import cause_of
 from parallelz.settings import OUT_OF_TIME_FILE
 from parallelz.system.backoff import Backoff
 from parallelz.system.machine.cores import job_name
 from parallelz.system.processes import descendants
 from parallelz.system.processes.forks import fork, reap_until
 from parallelz.system.processes.process_signals import blocked, send_signal
+from parallelz.worker.exit_causes import cause_of
 
 logger = logging.getLogger(__name__)
 

@@ -6,12 +6,12 @@ import math
 from collections.abc import Collection
 
 from parallelz.engine.supervisor.children import Child
-from parallelz.engine.supervisor.exit_causes import OUT_OF_MEMORY
 from parallelz.options.values import size_text
 from parallelz.protocol.messages import EnginesMeasured, Usage
 from parallelz.system.memory.limits import OomCounter, available_bytes
 from parallelz.system.processes import descendants, process_memory
 from parallelz.system.processes.process_signals import SIGKILL
+from parallelz.worker.exit_causes import OUT_OF_MEMORY
 
 CHECK_PERIOD_S = 0.5
 DYING_S = 30.0  # a process takes seconds to give back hundreds of gigabytes

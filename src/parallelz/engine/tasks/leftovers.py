@@ -1,6 +1,6 @@
 """Keeps the memory that tasks leave in an engine from crowding out later tasks.
 
-The module `garbage` frees reference cycles. The memory that remains after that is in frames
+The module `Garbage` frees reference cycles. The memory that remains after that is in frames
 that are kept for the debugger, in variables, or in a leak.
 """
 
@@ -12,16 +12,16 @@ import time
 
 from parallelz.engine.crash_log.log import CrashLog
 from parallelz.engine.debugger.breakpoints import debugging
-from parallelz.engine.tasks.garbage import (
+from parallelz.serialize.functions.initializers import after_step, before_step
+from parallelz.serialize.namespace.injected import current_injected_globals
+from parallelz.system.processes.process_memory import own_pages, private_bytes, resident_bytes
+from parallelz.worker.garbage import (
     GROWTH_BYTES,
     LOOK_PERIOD_S,
     Garbage,
     free_garbage,
     is_short,
 )
-from parallelz.serialize.functions.initializers import after_step, before_step
-from parallelz.serialize.namespace.injected import current_injected_globals
-from parallelz.system.processes.process_memory import own_pages, private_bytes, resident_bytes
 
 NOISE_BYTES = 1024**2
 STEP_SHARE = 0.01  # of the limit

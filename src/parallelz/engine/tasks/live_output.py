@@ -5,11 +5,11 @@ from __future__ import annotations
 import math
 import time
 
-from parallelz.engine.runtime.output import output
-from parallelz.engine.widgets.relay import relay
 from parallelz.protocol.roles import ToEngine
 from parallelz.transport.peer import PeerLink
 from parallelz.transport.sockets import Waker
+from parallelz.worker.output.capture import output
+from parallelz.worker.widgets.relay import relay
 
 LIVE_PERIOD_S = 0.1  # how long the output of a running task is collected before it is sent
 LIVE_KEPT_MAX = 50  # unacknowledged envelopes; beyond this, no live output is sent

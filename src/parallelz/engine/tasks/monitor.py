@@ -20,9 +20,6 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
-from parallelz.engine.runtime.hints import working_directory
-from parallelz.engine.runtime.output import output
-from parallelz.engine.tasks.killed_programs import KilledPrograms
 from parallelz.serialize.functions.initializers import after_step
 from parallelz.serialize.modules.program_environment import follower
 from parallelz.system.processes import descendants
@@ -36,6 +33,9 @@ from parallelz.system.processes.descendants import (
 from parallelz.system.processes.process_memory import own_pages, reset_peak
 from parallelz.system.processes.process_signals import SIGKILL
 from parallelz.system.python import internals
+from parallelz.worker.hints import working_directory
+from parallelz.worker.killed_programs import KilledPrograms
+from parallelz.worker.output.capture import output
 
 SHORT_S = 200e-6  # no task starts a process faster
 SHORT_COUNT_MAX = 4

@@ -10,6 +10,29 @@ brings the `lazy_items`. Its `caller` runs that task. It leaves a result that is
 while the workers run (`collector`), and keeps a `display` of the progress and of their
 `output`. The `standby` looks after the workers, and forks their successors.
 
+A worker begins in this order (`Worker._begin`):
+
+1. It offers itself to the kernel's killer and takes its pipes, so that a failure of any later
+   step spares the program, and can be explained.
+2. It stops sharing the program's files, threads and random states (`worker.lifecycle`), and
+   gets its environment variables. No code of the user may run before that.
+3. It installs what tasks may use: the namespace, logging, displays, breakpoints, ``Client()``
+   and signals.
+4. It takes the states with which it compares later: memory, directory, generators and imports.
+   These come last, or the steps above would count as the work of a task.
+
 `failures` and `breakpoints` are imported only when something goes wrong, and `notebook` and
 `widgets` only in a kernel.
+
+Decisions:
+
+* Whatever a worker does at its start is paid again by each map. So the program finds the BLAS
+  libraries before the fork, and repeats the imports that libraries made in the last map's
+  workers (`late_imports`), up to the first one that could work differently in the program.
+* Workers print to pipes, so they wait if the program cannot keep up. An idle shell holds copies
+  of these pipes, and empties them if the program is killed, so that tasks can still print and
+  save a checkpoint (`system.output.drain`).
+* The loop over a lazy map may change the program's variables. So successors come from the
+  `standby`, an idle fork from the start of the map. It also pauses the workers after Ctrl-Z,
+  and ends them if the program is killed.
 """

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
-from parallelz.client.results.output.display import WidgetEcho
-from parallelz.client.results.output.display_data import WIDGET_VIEW
-from parallelz.client.wire.widgets import WidgetViews
+from parallelz.display.display_data import WIDGET_VIEW
+from parallelz.display.task_outputs import WidgetEcho
+from parallelz.display.widgets import WidgetViews
 from parallelz.protocol.messages import WidgetsChanged
 
 

@@ -18,5 +18,6 @@ its engines. If the cache has them all, no process starts.
 `workers` connects a client to the cluster. When the map ends outside a `using` block, the
 workers flush their files and exit. The kept cluster then replaces them, so that the next map
 starts quickly, but inherits nothing from earlier tasks. It is reused only if a new cluster
-would be the same. Any other cluster stops.
+would be the same: a change of directory, environment, `sys.path` or options starts another.
+Any other cluster stops.
 """

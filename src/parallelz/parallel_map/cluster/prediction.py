@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from parallelz.parallel_map.destination import Destination
 from parallelz.parallel_map.destination_options import PLAIN_OPTIONS
-from parallelz.pool.start_methods import wants_forks
 from parallelz.system.processes.forks import FORKS_SAFELY
 from parallelz.system.python.lending import is_on_engine
+from parallelz.worker.start_methods import wants_forks
 
 
 def runs_this_python(destination: Destination) -> bool:

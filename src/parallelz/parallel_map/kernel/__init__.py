@@ -6,4 +6,10 @@ is forked only if all that it has is known to survive. A false alarm costs the m
 but a miss gives wrong results or a hang.
 
 `obstacles` is the entry point. It observes the process, and `guesses` reads the user's code.
+
+What follows:
+
+* Any doubt means the kept cluster, and one line says so (`parallel_map.fallback_notice`).
+* The forks drop the kernel's ports and streams (`system.unsharing.kernel`), its shell becomes
+  an engine's, and `parallel_map.bare.notebook` carries displays and widgets back.
 """

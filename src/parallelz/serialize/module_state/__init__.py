@@ -13,4 +13,20 @@ other changes into a `patch`, and `patching` applies the patch on an engine. The
 `engine_variables` warns if a reload undoes a direct call.
 
 Only maps search their data for code (`reached`), because that would slow down single calls.
+
+Decisions:
+
+* The guesses of `withholding` and `sent_code` read bytecode, because no comparison can show an
+  assignment that a task has yet to make. Each condition of `withholding` has a program that
+  needs it in ``test_set_ups_in_modules``. Add such a program before you add a condition, and
+  then run ``.ci/run ratchet``.
+* If an initializer only may have set a variable, as under an ``if``, the change is withheld,
+  too, and an engine on which it was not set warns.
+* A patch says which changes existed when each module was imported. A module that the program
+  imports after ``config.N = 5`` must get 5 from ``from config import N`` on the engines, too.
+* If a later map brings another value, the engine clears what earlier tasks have memoized.
+* The maps of a balanced view differ in two ways (`client.wire.outgoing.view_changes`). What
+  their tasks write into a module stays on the engine, because users keep state there. And only
+  one with ``save_as`` or ``cache`` searches all large module variables for edits. The others
+  read only what their tasks name, up to a limit, because users call them in tight loops.
 """

@@ -15,7 +15,7 @@ from collections.abc import Iterator, Mapping, Set
 from types import FunctionType, ModuleType
 from typing import Any, ForwardRef, get_args
 
-from parallelz.protocol.safe_strings import brief_repr
+from parallelz.safe_strings import brief_repr
 from parallelz.serialize.bytecode import is_annotation
 from parallelz.system.signals.signal_errors import pass_on_signal_error
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any, NoReturn
 
-from parallelz.protocol.safe_strings import text_of
+from parallelz.safe_strings import text_of
 
 NOT_SENT = (
     "clients and their views cannot be sent to another process; create a Client() there instead"

@@ -14,7 +14,7 @@ from typing import IO, cast
 import msgspec
 
 from parallelz.errors import ClusterError
-from parallelz.protocol.safe_strings import printable
+from parallelz.safe_strings import printable
 from parallelz.system.output import streams
 from parallelz.system.output.log_tee import LOG_LINES_SHOWN
 from parallelz.system.processes.forks import closed_in_workers

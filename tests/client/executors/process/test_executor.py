@@ -30,7 +30,7 @@ from helpers_systems import KILLED
 
 import parallelz
 from parallelz import Client, Cluster, LoadBalancedView, TaskFuture, ViewExecutor
-from parallelz.client.results.output.echo import LINES_MAX
+from parallelz.display.echo import LINES_MAX
 
 pytestmark = pytest.mark.process
 

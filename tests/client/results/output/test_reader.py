@@ -6,10 +6,10 @@ import pytest
 
 from parallelz.client.results.output.reader import LATE_MARK, OutputReader
 from parallelz.client.wire.pending.submission import Answer, Submission
-from parallelz.engine.runtime.output import TaskOutput
 from parallelz.engine.tasks.workqueue import QueuedTask
 from parallelz.protocol.messages import AttemptFailed, LiveOutput
 from parallelz.protocol.outputs import STREAM_LENGTH_MAX, Outputs, cut_mark
+from parallelz.worker.output.capture import TaskOutput
 
 ROWS_MAX = STREAM_LENGTH_MAX // 1024
 

@@ -15,9 +15,9 @@ import pytest
 from helpers_launchers import wait_until
 
 from parallelz import Cluster, ClusterError, EngineError
-from parallelz.engine.preloading import libraries
-from parallelz.engine.preloading.libraries import LIBRARIES
 from parallelz.system.machine.cores import THREAD_VARIABLES, usable_core_count
+from parallelz.worker import libraries
+from parallelz.worker.libraries import LIBRARIES
 
 pytestmark = [
     pytest.mark.process,

@@ -19,7 +19,7 @@ from helpers_variants import NEEDS_FORKS
 from helpers_web_service import defined
 
 import parallelz
-from parallelz.client.results.progress import Bar
+from parallelz.display.progress import Bar
 from parallelz.parallel_map.bare import crew, display
 from parallelz.serialize import payload
 from parallelz.serialize.map_data import repeats

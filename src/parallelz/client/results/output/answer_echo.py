@@ -6,9 +6,9 @@ from collections.abc import Iterable
 
 import msgspec
 
-from parallelz.client.results.output.display_data import KINDS
-from parallelz.client.results.output.echo import OutputEcho
 from parallelz.client.wire.pending.submission import Submission
+from parallelz.display.display_data import KINDS
+from parallelz.display.echo import OutputEcho
 from parallelz.ids import EngineId, TaskId
 from parallelz.ipython_shell import is_notebook
 from parallelz.protocol.outputs import Outputs

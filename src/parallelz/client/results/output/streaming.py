@@ -8,14 +8,14 @@ from functools import partial
 from itertools import chain
 from typing import Self
 
-from parallelz.client.results.output.display import HeadedWriter
-from parallelz.client.results.output.display_data import KINDS
-from parallelz.client.results.output.live_lines import live_lines
 from parallelz.client.results.output.reader import NewOutput, OutputReader
 from parallelz.client.results.task_ends import watching
 from parallelz.client.results.task_group import TaskRef, submissions_of
 from parallelz.client.wire.callbacks import CallbackThread
 from parallelz.client.wire.pending.submission import Submission
+from parallelz.display.display_data import KINDS
+from parallelz.display.live_lines import live_lines
+from parallelz.display.task_outputs import HeadedWriter
 
 
 class OutputStream:

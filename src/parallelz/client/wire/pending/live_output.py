@@ -11,7 +11,7 @@ from parallelz.errors import SerializationError
 from parallelz.ids import NOWHERE, EngineId
 from parallelz.protocol.messages import LiveOutput
 from parallelz.protocol.outputs import STREAM_LENGTH_MAX, Outputs, Published, cut_mark
-from parallelz.protocol.safe_strings import text_of
+from parallelz.safe_strings import text_of
 from parallelz.serialize.payload import load
 
 KEPT_LENGTH_MAX = 2 * STREAM_LENGTH_MAX  # two updates may arrive before a reader looks

@@ -1,1 +1,0 @@
-"""The environment in which tasks run: the namespace, IPython, and the capture of output."""

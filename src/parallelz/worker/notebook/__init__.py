@@ -1,0 +1,1 @@
+"""IPython's `shell` and matplotlib's figures inside a worker."""
