@@ -3,7 +3,7 @@
 This package needs no cluster. A call takes these steps::
 
     serialize.fingerprints   computes the key, from the code, its data and the item
-    lookup                   takes the next steps for a map's calls, on the given `engines`
+    lookup                   directs the next steps; `engines` has the engines' part of the key
     storage                  finds the folder of the function's version
     shelf                    finds the results under that key, in its `log_files`
     versions                 compares the versions of a function, as for ``accept=``
@@ -34,9 +34,10 @@ Decisions:
   library that reads unseen, such as netCDF4. Listing a large folder is slow, so a map repeats
   that at intervals, not for each result.
 * On threads, keys must cover objects that cannot be pickled. A web service's client counts by
-  its class, version, address and headers, without its secrets, and a lock only by its type. To
-  see caught errors, the cache listens to `sys.monitoring` from a map's first task that may use
-  the network. If no tool id is free, such tasks are not stored.
+  its class, version, address and headers, without its secrets, and a lock only by its type.
+  `serialize.fingerprints.services` has the table of these clients.
+* To see caught errors on threads, the cache listens to `sys.monitoring` from a map's first task
+  that may use the network. If no tool id is free, such tasks are not stored.
 * The number in `parallelz-cache-1` is the format's version. A release leaves the folders of
   other versions alone.
 """

@@ -1,4 +1,4 @@
-"""Shows uncaught errors of tasks briefly, and adds hints to others, while a client is open.
+"""Shows uncaught errors of tasks briefly, and adds hints to others.
 
 Arrays that came from an engine are read-only; numpy's error cannot say why.
 """

@@ -8,8 +8,6 @@ The descriptors 1 and 2 of an engine lead to files in memory. Unlike pipes, thes
 task that prints much, and they outlast a crash. An MPI rank has no supervisor to read them, so
 its files are on disk, and the controller quotes them when it dies (`system.output.last_words`).
 
-Decisions:
-
-* Supervisors claim slots and GPUs by locking parts of one file (`slots`), because several
-  may share a host without knowing of each other.
+Supervisors claim slots and GPUs by locking parts of one file (`slots`), because several may
+share a host without knowing of each other.
 """

@@ -3,8 +3,6 @@
 Read `launcher` first: it has the base classes of all launchers, and finds a launcher by
 its short name in `names`. `cluster_file` records what a cluster has started.
 
-Decisions:
-
-* A running or suspended cluster holds a file lock, so that no other cluster takes over its id.
-  Commands keep a damaged cluster file, because its cluster may still be running.
+A running or suspended cluster holds a file lock, so that no other cluster takes over its id.
+The commands in `cli` keep a damaged cluster file, because its cluster may still be running.
 """

@@ -20,9 +20,9 @@ Stored pickles name the functions of this package; see `parallelz.compat.moved_m
 
 Decisions:
 
-* The items of a slice are pickled separately, and only their classes are written once
-  (`item_pickler`). In a single pickle, the items would share objects and fail together, and
-  the controller could not divide the slice among engines.
+* The items of a map that travel together, a *slice*, are pickled separately, and only their
+  classes are written once (`item_pickler`). In a single pickle, they would share objects and
+  fail together, and the controller could not divide the slice among engines.
 * A map's large data is sent apart from its function, as *parts*. If 1,000 items refer to one
   table, the table travels once, and each task maps its memory with copy-on-write. The buffers
   of a large function are parts, too, or a loop over `partial(f, table, step)` would send the

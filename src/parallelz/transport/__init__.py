@@ -5,13 +5,11 @@ connects, and `host_router` is the controller's end.
 
 Between hosts, links use ZeroMQ (`zmq_client`, `zmq_server`). On one host, they use Unix sockets
 (`unix`), because ZeroMQ wakes two more threads, which takes longer than the rest of the way.
-Large buffers bypass both through `shared_memory`.
+Large buffers bypass both through `shared_memory`. File locks tell who still needs a buffer,
+because the kernel drops the locks of a killed process; a reference count would stay too high.
 
 Decisions:
 
-* On one host, large buffers lie in shared memory, and messages only refer to them. File locks
-  tell who still needs a buffer (`shared_memory`). The kernel drops the locks of a killed
-  process, whereas a reference count would stay too high.
 * A stranger who reaches a port must not exhaust the controller, or read data. A connection
   without a valid key gets 256 KiB and 10 s. Those with the keys but without the token share
   about 256 MiB on Linux (`strangers`). A depot serves a value only to peers that have

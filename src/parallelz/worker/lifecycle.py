@@ -1,8 +1,12 @@
-"""Engines that are forks of the program, as the workers of a local `Pool` are.
+"""Starts and ends a worker that is a fork of the program: a bare fork, or a forked engine.
 
-The program forks the supervisor, which forks each engine, replacements too. So all of them
-start from the program as it was at that moment. They work in its ``__main__``, and write to its
-standard output.
+For a local `Pool`, the program forks the supervisor, which forks each engine, replacements too.
+So all of them start from the program as it was at that moment. They work in its ``__main__``,
+and write to its standard output.
+
+A bare fork has no supervisor, so it calls both `begin_supervisor` and `begin_worker`.
+`parallel_map.bare` lists the other steps of its start; those of an engine are in
+`engine.supervisor.children` and `engine.engine`.
 """
 
 from __future__ import annotations

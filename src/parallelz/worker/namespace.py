@@ -1,4 +1,4 @@
-"""The engine's namespace: the globals of tasks, in which `execute` works, too.
+"""A worker's namespace: the globals of tasks, in which `execute` works, too.
 
 It is the dictionary of a module named ``__main__``, so that pickle finds classes and functions
 that were defined on the engine.

@@ -1,7 +1,7 @@
-"""Pauses the workers of a pool while its program is stopped, as by Ctrl-Z.
+"""Pauses the workers of a pool or a map while its program is stopped, as by Ctrl-Z.
 
 They are in another session, so that Ctrl-C spares them, and so the terminal cannot stop them.
-The supervisor polls, because the program would otherwise need a signal handler of ours.
+The supervisor or standby polls, or the program would need a signal handler of ours.
 """
 
 from __future__ import annotations

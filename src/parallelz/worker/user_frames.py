@@ -1,4 +1,4 @@
-"""Separates the user's frames from those of the engine and IPython, which run their code."""
+"""Separates the user's frames from those of the worker and IPython, which run their code."""
 
 from __future__ import annotations
 

@@ -8,14 +8,15 @@ The program prepares a `job` with the `task_data`, and its `crew` forks the `pro
 brings the `lazy_items`. Its `caller` runs that task. It leaves a result that is a number on the
 `board`, which is shared memory, and appends any other to its `records`. The program reads these
 while the workers run (`collector`), and keeps a `display` of the progress and of their
-`output`. The `standby` looks after the workers, and forks their successors.
+`output`. The `standby`, an idle fork from the start of the map, looks after the workers and
+forks their successors.
 
 A worker begins in this order (`Worker._begin`):
 
-1. It offers itself to the kernel's killer and takes its pipes, so that a failure of any later
-   step spares the program, and can be explained.
-2. It stops sharing the program's files, threads and random states (`worker.lifecycle`), and
-   gets its environment variables. No code of the user may run before that.
+1. It offers itself to the OOM killer, so that a lack of memory spares the program. It takes its
+   output pipes, so that a failure of a later step can be explained.
+2. It stops sharing the program's files and connections (`parallelz.worker.lifecycle`), and gets
+   its own environment variables and random states. Later steps may run the user's code.
 3. It installs what tasks may use: the namespace, logging, displays, breakpoints, ``Client()``
    and signals.
 4. It takes the states with which it compares later: memory, directory, generators and imports.
@@ -32,7 +33,4 @@ Decisions:
 * Workers print to pipes, so they wait if the program cannot keep up. An idle shell holds copies
   of these pipes, and empties them if the program is killed, so that tasks can still print and
   save a checkpoint (`system.output.drain`).
-* The loop over a lazy map may change the program's variables. So successors come from the
-  `standby`, an idle fork from the start of the map. It also pauses the workers after Ctrl-Z,
-  and ends them if the program is killed.
 """

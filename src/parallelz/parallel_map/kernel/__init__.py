@@ -7,9 +7,8 @@ but a miss gives wrong results or a hang.
 
 `obstacles` is the entry point. It observes the process, and `guesses` reads the user's code.
 
-What follows:
+In any doubt, the map runs on the kept cluster, and `parallel_map.fallback_notice` says so.
 
-* Any doubt means the kept cluster, and one line says so (`parallel_map.fallback_notice`).
-* The forks drop the kernel's ports and streams (`system.unsharing.kernel`), its shell becomes
-  an engine's, and `parallel_map.bare.notebook` carries displays and widgets back.
+A fork drops the kernel's ports and streams (`system.unsharing.kernel`), and turns its shell
+into an engine's. `parallel_map.bare.notebook` carries displays and widgets back.
 """

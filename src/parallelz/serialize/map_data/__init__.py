@@ -9,13 +9,7 @@ attribute travels as a *holder*, from which the worker rebuilds the object.
 refer to each other. The engine restores the arguments before seeds, the cache or an error
 message see the call.
 
-Decisions:
-
-* A task's copy of shared data may reuse the last one's long containers (`templates`).
-  Unpickling a graph for each task would make a map slower than its loop. So a worker keeps a
-  *template*: one copy of the long containers, the *bulk*, and a pickle of the rest, the
-  *shell*. A task gets a new shell around the bulk only if that holds the very same objects, and
-  nothing else refers to any part of it. Any doubt means a new load. The check uses reference
-  counts and dict watchers, and tests them before their first use. An argument's template is
-  also checked when its task ends, so that what the task has put there is freed.
+Unpickling a graph for each task would make a map slower than its loop. So a task's copy of
+shared data may reuse the last one's long containers (`templates`), if they are `untouched`.
+That check uses reference counts and dict watchers, and tests them before their first use.
 """

@@ -24,9 +24,10 @@ Decisions:
   too, and an engine on which it was not set warns.
 * A patch says which changes existed when each module was imported. A module that the program
   imports after ``config.N = 5`` must get 5 from ``from config import N`` on the engines, too.
-* If a later map brings another value, the engine clears what earlier tasks have memoized.
-* The maps of a balanced view differ in two ways (`client.wire.outgoing.view_changes`). What
-  their tasks write into a module stays on the engine, because users keep state there. And only
-  one with ``save_as`` or ``cache`` searches all large module variables for edits. The others
-  read only what their tasks name, up to a limit, because users call them in tight loops.
+* If a later map brings ``N = 6``, the engine clears what tasks have memoized for ``N = 5``.
+* The maps of a balanced view send changes, too (`client.wire.outgoing.view_changes`), but
+  differ from `parallelz.map` in two ways. What their tasks write into a module stays on the
+  engine, because users keep state there. And only one with ``save_as`` or ``cache`` searches
+  all large module variables for edits. The others read only what their tasks name, up to a
+  limit, because users call them in tight loops.
 """

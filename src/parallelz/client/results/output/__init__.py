@@ -1,1 +1,1 @@
-"""Shows what tasks print and display, while they run and afterwards."""
+"""Reads the output of a cluster's tasks, and shows it through `parallelz.display`."""
