@@ -42,8 +42,8 @@ python_use_unqualified_type_names = True
 TOP_LEVEL = {"class", "exception", "function", "data"}
 # Not linked, because builds need no network.
 ELSEWHERE = {*sys.stdlib_module_names, "distributed", "matplotlib", "numpy", "ray"}
-# Type variables, Python's `Future` around one, and what users know as views and clients.
-UNLINKED = {"F", "N", "P", "R", "T", "Future", "Callback", "Caller", "HasView"}
+# Type variables, and what users know as views and clients.
+UNLINKED = {"F", "N", "P", "R", "T", "Callback", "Caller", "HasView"}
 # Every user reads these, so each has one plain signature. Their docstrings give the types.
 MAPS = (parallelz.map, parallelz.imap, parallelz.sweep, parallelz.using)
 # How a docstring names a guide, so that readers of `help()` can find it, too.

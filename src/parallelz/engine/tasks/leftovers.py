@@ -1,7 +1,7 @@
 """Keeps the memory that tasks leave in an engine from crowding out later tasks.
 
-The module `Garbage` frees reference cycles. The memory that remains after that is in frames
-that are kept for the debugger, in variables, or in a leak.
+The module `worker.garbage` frees reference cycles. The memory that remains after that is in
+frames that are kept for the debugger, in variables, or in a leak.
 """
 
 from __future__ import annotations
