@@ -369,7 +369,8 @@ def test_a_killed_script_computes_no_finished_item_again(tmp_path):
     assert again.stderr == "Found 500 of 1,000 results of work in the cache\n"
     starts = starts_in(tmp_path / "starts")
     assert [starts[number] for number in range(500)] == [1] * 500
-    assert len(list(tmp_path.glob("ipython/parallelz-cache-1/*/*"))) == 3
+    stored = sorted(each.suffix for each in tmp_path.glob("ipython/parallelz-cache-1/*/*"))
+    assert stored == [".json", ".json", ".log", ".log"]  # one version, with a log of each run
 
 
 def test_dropped_parts_of_a_split_map_are_stored(lv, tmp_path):
