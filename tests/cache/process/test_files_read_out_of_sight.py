@@ -15,7 +15,7 @@ from helpers_skips import needs
 
 import parallelz
 
-pytestmark = [pytest.mark.process, pytest.mark.usefixtures("no_cluster")]
+pytestmark = [pytest.mark.process, pytest.mark.forks, pytest.mark.usefixtures("no_cluster")]
 
 STATION = """
 import functools
