@@ -65,6 +65,21 @@ def test_a_file_that_compiled_code_reads_after_a_look_counts(run, name):
     assert run(script)[0] == [b"9", b"1"]
 
 
+@pytest.mark.slow
+def test_a_look_during_a_late_import_counts_for_all_tasks_of_that_worker(tmp_path):
+    pytest.importorskip("pyarrow")
+    script = """
+        def f(k):
+            import model
+            return model.RATE
+        print(*parallelz.map(f, range(3), n=1, cache="cache", progress=False))
+    """
+    model = "import pyarrow\nRATE = int(pyarrow.OSFile('rate_' + str(0) + '.txt').read())"
+    for rate in "19":
+        (tmp_path / "rate_0.txt").write_text(rate)
+        assert strict_output_of(tmp_path, script, model=model).split() == [rate] * 3
+
+
 HOLDERS = {
     "global": """
         kept = {'a': [Station(0), Station(1)]}
