@@ -80,6 +80,65 @@ def test_a_look_during_a_late_import_counts_for_all_tasks_of_that_worker(tmp_pat
         assert strict_output_of(tmp_path, script, model=model).split() == [rate] * 3
 
 
+USED_MEMOS = {
+    "None": """
+        kept = {'rate': None}
+        def f(k):
+            if kept['rate'] is None: kept['rate'] = read(0)
+            return kept['rate']""",
+    "trial call": """
+        kept = {}
+        def f(k):
+            if 0 not in kept: kept[0] = read(0)
+            return kept[0]
+        kept[1] = [read(1)]""",
+    "decorator": """
+        def memoize(g):
+            memo = {}
+            return lambda k: memo[k] if k in memo else memo.setdefault(k, g(k))
+        rate = memoize(read)
+        rate(1)
+        f = lambda k: rate(0)""",
+    "attribute": """
+        class Rates:
+            def __init__(self): self.known = {'default': '0'}
+            def of(self, k):
+                if k not in self.known: self.known[k] = read(k)
+                return self.known[k]
+        rates = Rates()
+        f = lambda k: rates.of(0)""",
+}
+READ = """
+        import pathlib
+        def read(k): return pathlib.Path(f'rate_{k}.txt').read_text()
+        items = range(3)"""
+
+changes_a_variable = pytest.mark.filterwarnings("ignore:tasks of .* change the")  # on threads
+
+
+@changes_a_variable
+@pytest.mark.parametrize("memo", USED_MEMOS)
+def test_a_file_that_fills_a_dict_with_entries_counts_for_later_tasks(run, memo):
+    script = READ + USED_MEMOS[memo]
+    write("1", 0, 1)
+    assert [run(script) for _ in range(2)] == [(["1"] * 3, 0), (["1"] * 3, 3)]
+    write("9", 0)
+    assert [run(script) for _ in range(2)] == [(["9"] * 3, 0), (["9"] * 3, 3)]
+
+
+@changes_a_variable
+def test_a_dict_of_word_stems_does_not_tie_items_to_each_other_s_files(run):
+    script = """
+        stems, items = {'is': 'be'}, [f'rate_{k}.txt' for k in range(120)]
+        def f(path):
+            with open(path) as file: return stems.setdefault(path, 'a') + file.read()
+    """
+    write("1", *range(120))
+    run(script)
+    write("9", 0)
+    assert run(script) == (["a9", *["a1"] * 119], 119)
+
+
 HOLDERS = {
     "global": """
         kept = {'a': [Station(0), Station(1)]}

@@ -90,18 +90,6 @@ def enum_has_old_variable(found: Difference) -> bool:
     )
 
 
-def keeps_computed_file_in_dict(found: Difference) -> bool:
-    has_computed_name = found.term.is_in_files and found.term.spelling != "whole"
-    return has_computed_name and "None in a dict" in found.term.kinds
-
-
-def program_has_filled_own_memo(found: Difference) -> bool:
-    """The program's test call has filled a part of a memo that is no `functools.cache`."""
-    has_computed_name = found.term.is_in_files and found.term.spelling != "whole"
-    is_tested = any(plan.is_tested for plan in found.project.maps.values())
-    return has_computed_name and is_tested and bool(found.term.kinds & {*MEMOS})
-
-
 def keeps_data_until_restart(found: Difference) -> bool:
     """A file has changed while the engines ran, and they do not clear what keeps its data."""
     is_kept = bool(found.term.kinds & {*MEMOS, "cached_property in a dict"})
@@ -152,12 +140,8 @@ RULES = {
         "limits.md",
         "while engines run, and one of your modules has put its value into an `Enum`",
     ),
-    keeps_computed_file_in_dict: Sentence(
-        "cache.md", "Tasks keep a file's data in a global dict"
-    ),
-    program_has_filled_own_memo: Sentence("cache.md", "or another memo of your own"),
     keeps_data_until_restart: Sentence(
-        "cache.md", "Running engines keep the old data even if the name is not computed"
+        "cache.md", "Running engines keep a file's data in a global dict or another memo"
     ),
     late_module_hides_code: Sentence(
         "cache.md", "in code that only a registry or `__subclasses__()` finds"
