@@ -9,6 +9,8 @@ import networkx as nx
 import numpy as np
 import pandas as pd
 import pytest
+from scipy.interpolate import LinearNDInterpolator
+from scipy.sparse import csr_array
 
 from parallelz.serialize import payload
 from parallelz.serialize.by_value.digests import UNREAD
@@ -31,6 +33,14 @@ def graph():
 def table():
     days = pd.date_range("2020", periods=4)
     return pd.DataFrame({"shop": [*"aabb"], "day": days, "sold": np.arange(4.0)})
+
+
+def interpolator():
+    return LinearNDInterpolator([(0, 0), (0, 1), (1, 0), (1, 1)], [1, 2, 3, 4])
+
+
+def sparse():
+    return csr_array(([1.0, 2.0], [0, 1], [0, 1, 2]))
 
 
 class Spectrum(np.ndarray):
@@ -56,6 +66,8 @@ class Lazy:
         (table, lambda k: (k.iloc[3], k[k.sold > 1], k.groupby("shop").sold.sum(), repr(k))),
         (lambda: table().set_index(["shop", "day"]), lambda k: k.loc["a"]),
         (Lazy, lambda k: k.total),
+        (interpolator, lambda k: (k(0.5, 0.5), k.tri.vertex_neighbor_vertices)),
+        (sparse, lambda k: (k.max(), k[0, 0], k @ k)),
     ],
 )
 def test_reading_is_no_change(make, task):
@@ -67,6 +79,8 @@ def test_reading_is_no_change(make, task):
     [
         (graph, lambda k: nx.set_node_attributes(k, 1, "mark")),
         (table, lambda k: k.replace(2.0, 5.0, inplace=True)),
+        (interpolator, lambda k: k.tri.points.fill(2)),
+        (sparse, lambda k: k.setdiag(5)),
         (Lazy, lambda k: setattr(k, "limit", 1)),
         (lambda: np.zeros(3).view(Spectrum), lambda k: k.fill(1)),
         (Tags, lambda k: k.add(1)),
