@@ -12,6 +12,7 @@ import socket
 import sqlite3
 import tempfile
 import warnings
+from multiprocessing.shared_memory import SharedMemory
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -151,6 +152,19 @@ def test_an_edit_beside_another_purpose_gets_no_warning(effect, port, tmp_path, 
         act(star)
 
     assert warnings_of(work, stars()) == []
+
+
+def test_a_task_that_attaches_to_shared_memory_gets_no_warning():
+    def store(job):
+        with contextlib.closing(SharedMemory(job.pop("name"), track=False)) as own:
+            own.buf[job["cell"]] = 1
+
+    with contextlib.closing(SharedMemory(create=True, size=2, track=False)) as block:
+        try:
+            assert warnings_of(store, [{"name": block.name, "cell": k} for k in (0, 1)]) == []
+            assert bytes(block.buf) == b"\1\1"
+        finally:
+            block.unlink()
 
 
 def test_reading_a_sparse_matrix_gets_no_warning():
