@@ -47,6 +47,10 @@ with jax.default_matmul_precision("highest"), jax.enable_x64(True):
     for context in ("spawn", "threads"):
         got = parallelz.map(look, [0], context=context, progress=False)
         assert got == [("highest", "rbg", True)], (context, got)
+
+jax.config.update("jax_enable_x64", True)
+with jax.enable_x64(False):  # back to the default, but only in this thread
+    assert parallelz.map(look, [0], context="threads", progress=False) == [(None, "rbg", False)]
 """
 
 
