@@ -18,7 +18,7 @@ from typing import Any
 
 import pytest
 
-from parallelz.cache.watching import observing
+from parallelz.cache.watching import filled_properties, observing
 from parallelz.cache.watching.observing import STOPPED_TEXT
 from parallelz.cache.watching.worker_observer import WorkerObserver
 from parallelz.serialize.fingerprints.agreement import (
@@ -290,9 +290,31 @@ def test_properties_of_many_files_are_cleared_unless_they_were_assigned(
     observer_of: Observe, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(observing, "REMEMBERED_MAX", 2)
+    monkeypatch.setattr(filled_properties, "KEPT_MIN", 1)
     stations = stations_of(6)
     rate = observer_of(stations=stations).wrap(lambda k: stations[k].rate, lambda: 0)
     rate(0)
     stations[0].rate = "corrected"
     assert [len(report_of(rate(k)).uses) for k in range(1, 6)] == [2, 3, 1, 2, 3]
     assert [vars(each).get("rate") for each in stations[:3]] == ["corrected", None, None]
+
+
+def test_one_property_of_many_files_is_loaded_once(
+    observer_of: Observe, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(observing, "REMEMBERED_MAX", 2)
+    stations = stations_of(3)
+    source = """if True:
+        class Survey:
+            @functools.cached_property
+            def rates(self): return [Path(each.name).read_text() for each in stations]
+    """
+    names: dict[str, Any] = {"__name__": "__main__", "functools": functools, "Path": Path}
+    names["stations"] = stations
+    exec(source, names)
+    surveys = [names["Survey"]()]
+    rate = observer_of(surveys=surveys).wrap(lambda k: surveys[0].rates[k], lambda: 0)
+    rate(0)
+    loaded = surveys[0].rates
+    assert [len(report_of(rate(k)).uses) for k in (1, 2)] == [3, 3]
+    assert surveys[0].rates is loaded

@@ -373,6 +373,50 @@ def main(memoized):
     assert not (memoized and said)
 
 
+STATIONS = """
+import functools, pathlib
+class Station:
+    def __init__(self, k): self.name = f"{k}.txt"
+    @functools.cached_property
+    def series(self): return pathlib.Path(self.name).read_text().split()
+stations = [Station(k) for k in range(8)]
+def clean(k): return stations[k].series.pop()
+def first(k): return stations[k // 2].series[0]
+"""
+
+
+def stations_with_files():
+    for k in range(8):
+        Path(f"{k}.txt").write_text(f"{k} gap")
+    return defined(STATIONS)
+
+
+@pytest.mark.filterwarnings("ignore:tasks of .* change")
+def test_properties_of_many_files_keep_the_edits_of_tasks(cached_map, monkeypatch):
+    monkeypatch.setattr("parallelz.cache.watching.observing.REMEMBERED_MAX", 2)
+    names = stations_with_files()
+    cached_map(names["clean"], range(8), n=1)
+    assert [each.series for each in names["stations"]] == [[str(k)] for k in range(8)]
+
+
+@pytest.mark.filterwarnings("ignore:tasks of .* change")
+def test_a_property_outlasts_its_file(cached_map):
+    names = stations_with_files()
+    names["os"] = os
+    exec("def take(k): return first(k), k % 2 and os.remove(f'{k // 2}.txt')", names)
+    with pytest.warns(PerformanceWarning, match="0.txt"):
+        cached_map(names["take"], range(16), n=1)
+    assert [each.series[0] for each in names["stations"]] == [*"01234567"]
+
+
+@pytest.mark.filterwarnings("ignore:tasks of .* change")
+def test_the_latest_of_many_properties_are_followed(cached_map, monkeypatch):
+    monkeypatch.setattr("parallelz.cache.watching.observing.REMEMBERED_MAX", 2)
+    cached_map(stations_with_files()["first"], range(16), n=1)
+    Path("6.txt").write_text("9 gap")
+    assert cached_map(defined(STATIONS)["first"], range(16), n=1) == [*"0011223344559977"]
+
+
 def test_a_function_of_a_library_has_its_files(cached_map):
     for number in 1, 22:
         Path("table.txt").write_text(str(number))

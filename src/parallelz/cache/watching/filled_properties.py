@@ -24,6 +24,7 @@ from parallelz.serialize.reducers.decorated import CACHED
 
 SEARCHED_MAX = 1_000_000  # objects behind a function's variables, which are searched once
 SEARCHED_AGAIN_MAX = 10_000  # objects in an item or a memo, which are searched for each task
+KEPT_MIN = 4  # objects whose properties are kept, however many files they have read
 
 _HOLDERS = (dict, list, tuple, set, frozenset, deque, SimpleNamespace, partial, MethodType)
 
@@ -60,7 +61,8 @@ class FilledProperties:
     memories
         The labels of those parts that tasks may fill.
     is_worker
-        A worker's objects may outlast a map. The program's are in the next map's key.
+        A worker's objects may outlast a map. The program's are in the next map's key, and
+        are never cleared: it may use them later, after tasks have edited their values.
 
     Attributes
     ----------
@@ -76,7 +78,7 @@ class FilledProperties:
         is_worker: bool,
     ) -> None:
         self.function: object = None
-        self._parts, self._memories = parts, memories
+        self._parts, self._memories, self._is_worker = parts, memories, is_worker
         self._filled = _of_worker if is_worker else {}  # by the ids of their objects
         self._shared: dict[int, _Filled] = {}  # those that the function itself reaches
         self._reached: dict[int, object] | None = None
@@ -85,16 +87,18 @@ class FilledProperties:
         return bool(self._filled)
 
     def forget_outdated(self, here: Surroundings, count_max: int) -> dict[Use, State]:
-        """Clear the function's properties if their files have changed, or are too many.
+        """Clear a worker's properties if their files have changed, or are too many.
 
         Call this before a task. Return the files that no longer count for later tasks.
         """
         if self._filled and self._reached is None:
             self._share([*self._filled])
+        if not self._is_worker:
+            return self._forget_oldest(count_max)
         files = self.files_behind(())
         # One property may have used another, so they are forgotten only together.
         if (
-            len(files) <= count_max
+            (len(files) <= count_max or len(self._shared) <= KEPT_MIN)
             and not all(each.is_empty() for each in self._shared.values())
             and all(itertools.starmap(here.has, files.items()))
         ):
@@ -104,6 +108,15 @@ class FilledProperties:
             self._filled.pop(key, None)
         self._shared.clear()
         return files
+
+    def _forget_oldest(self, count_max: int) -> dict[Use, State]:
+        """Stop following the oldest objects until few files are left; return their files."""
+        forgotten: dict[Use, State] = {}
+        while len(self._shared) > KEPT_MIN and len(self.files_behind(())) > count_max:
+            key = next(iter(self._shared))
+            forgotten |= self._shared.pop(key).files
+            self._filled.pop(key, None)
+        return forgotten
 
     def note(self, record: Files, followed: Iterable[tuple[int, str]]) -> None:
         """Note the properties that a task has filled so far.
