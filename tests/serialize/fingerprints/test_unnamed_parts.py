@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import sys
+import time
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -141,3 +142,13 @@ def test_slow_reading_is_announced_once(monkeypatch, capsys):
 def test_no_string_names_the_root_folder(tmp_path):
     texts = ["/", "//", "///", "//.", "//..", "/../*/*.conf", "//*/*.conf", f"/{Path.home()}"]
     assert not [*Surroundings(str(tmp_path)).named_by(texts)]
+
+
+def test_long_texts_are_quickly_told_from_patterns(tmp_path):
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data" / "a").touch()
+    texts = [f"{k}{'text' * 250}{end}" for k in range(5000) for end in ("", "?")]
+    start = time.thread_time()
+    found = [*Surroundings(str(tmp_path)).named_by([*texts, "./data/*"])]
+    assert time.thread_time() - start < 2  # a quadratic search takes several times as long
+    assert [Path(name) for _, name in found] == [Path("data/*")]

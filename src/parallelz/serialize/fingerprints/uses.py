@@ -57,7 +57,7 @@ _STAMP = struct.Struct("<QQqq")
 _UNTIL = re.compile(rb"until (\d+) (.*)", re.DOTALL)
 _OF_PACKAGE = re.compile(r"/\.(?:cache|config)/([^/]*)")
 _WILDCARD = re.compile(r"[*?\[]")
-_PATTERN = re.compile(r"[*?].*\.\w|\.\w*[*?]|\w.*/.*[*?]")
+_PATTERN = re.compile(r"[*?].*\.\w|\.\w*[*?]|^\W*+\w[^/]*+/.*[*?]")
 _NO_PLAIN_NAME = re.compile(r"[/\\*?]|^~|^.:")
 # Closing a file releases the locks that this process has on it, which SQLite relies on.
 _DATABASES = (".db", ".sqlite", ".sqlite3", "-wal")
@@ -120,7 +120,8 @@ class Surroundings:
             if not 0 < len(text) < _NAME_LENGTH_MAX or "\n" in text:
                 continue
             name = normal(text)
-            is_pattern = _PATTERN.search(paths.with_slashes(name))
+            has_wildcard = "*" in name or "?" in name  # a table may have millions of texts
+            is_pattern = has_wildcard and _PATTERN.search(paths.with_slashes(name))
             if not (is_pattern or are_paths or self._may_exist(name)) or self.is_ignored(name):
                 continue
             if (status := self.status(name)) is not None:
