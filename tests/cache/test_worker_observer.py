@@ -318,3 +318,18 @@ def test_one_property_of_many_files_is_loaded_once(
     loaded = surveys[0].rates
     assert [len(report_of(rate(k)).uses) for k in (1, 2)] == [3, 3]
     assert surveys[0].rates is loaded
+
+
+def test_an_assigned_value_is_kept_at_the_address_of_the_loaded_one(
+    observer_of: Observe,
+) -> None:
+    [station] = stations = stations_of(1)
+    Path("0.txt").write_text("1" * 300)
+    length = observer_of(stations=stations).wrap(lambda: len(stations[0].rate), lambda: 0)
+    length()
+    address = id(vars(station).pop("rate"))
+    texts = [str(k).zfill(300) for k in range(1000)]
+    station.rate = assigned = next((k for k in texts if id(k) == address), texts[0])
+    Path("0.txt").write_text("2")
+    length()
+    assert station.rate is assigned

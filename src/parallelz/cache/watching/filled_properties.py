@@ -35,16 +35,17 @@ class _Filled:
 
     owner: Callable[[], object]  # a weak reference, if the object allows one
     files: dict[Use, State] = dataclasses.field(default_factory=dict)
-    value_ids: dict[str, int] = dataclasses.field(default_factory=dict)  # by their names
+    # References by name, not ids, because an assigned value may get the id of a loaded one.
+    values: dict[str, Callable[[], object]] = dataclasses.field(default_factory=dict)
 
     def is_empty(self) -> bool:
-        return self.value_ids.keys().isdisjoint(getattr(self.owner(), "__dict__", ()))
+        return self.values.keys().isdisjoint(getattr(self.owner(), "__dict__", ()))
 
     def clear(self) -> None:
         """Let the properties read again, except those to which a value was assigned since."""
         attributes = getattr(self.owner(), "__dict__", {})
-        for name, value_id in self.value_ids.items():
-            if id(attributes.get(name)) == value_id:
+        for name, loaded in self.values.items():
+            if attributes.get(name) is loaded():
                 attributes.pop(name, None)
 
 
@@ -126,13 +127,17 @@ class FilledProperties:
         if not (properties := record.properties.copy()):  # other threads may add to it
             return
         skipped = {*followed}
+        loaded = []
         for (key, name), (owner, uses) in properties.items():
             if (id(vars(owner)), name) not in skipped:
                 filled = self._filled.get(key) or self._add(owner)
-                filled.value_ids[name] = id(vars(owner).get(name))
+                loaded.append((key, filled.values, name, vars(owner).get(name)))
                 read = (use for use in uses.copy() if use[1] not in record.written)
                 filled.files |= {use: record.before[use] for use in read}
         self._share([key for key, _ in properties])
+        for key, values, name, value in loaded:
+            # A value may lead back to a task's own object, which must not stay alive.
+            values[name] = _reference(value, may_hold=self._is_worker and key in self._shared)
 
     def files_behind(self, arguments: Iterable[object]) -> dict[Use, State]:
         """Return the files on which a task with these arguments may depend."""
@@ -161,6 +166,14 @@ class FilledProperties:
         for key in keys:
             if (key in self._reached or key in kept) and (filled := self._filled.get(key)):
                 self._shared[key] = filled
+
+
+def _reference(value: object, *, may_hold: bool) -> Callable[[], object]:
+    """Return a weak reference if possible, else a strong one or one that leads to nothing."""
+    try:
+        return weakref.ref(value)
+    except TypeError:
+        return (lambda: value) if may_hold else object
 
 
 def _own_in(values: Iterable[object], count_max: int) -> dict[int, object]:
