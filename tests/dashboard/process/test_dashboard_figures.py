@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import psutil
 import pytest
 from helpers_gate import wait_at
@@ -137,6 +138,15 @@ def test_counts_and_indices_of_a_map(rc: Client, seen: Seen, name: str) -> None:
     top = "\n".join(lines_of(None, moment))
     assert f" {before['failed'] + 4} failed" in top
     assert f"{name} ValueError: {name} dislikes" in top
+
+
+@pytest.mark.parametrize("truth", [1, np.True_, 0, None])
+def test_any_truth_value_says_whether_exceptions_are_returned(rc: Client, truth: Any) -> None:
+    lv, items = rc.load_balanced_view(), range(5)
+    for view, options in ((lv, {"chunksize": 2}), (rc[:], {})):
+        result = view.map_async(abs, items, return_exceptions=truth, **options)
+        assert result.get(TIMEOUT_S) == [*items]
+    assert [*lv.imap(abs, items, return_exceptions=truth)] == [*items]
 
 
 def test_a_chunk_that_an_error_ends_has_one_failure(rc: Client, seen: Seen) -> None:
