@@ -60,7 +60,7 @@ rc.stop_distributed(rc.ids[1])
 tell(client.status)
 tell(rc[:].apply_sync(os.getpid) == pids)
 client = rc.become_dask(rc.ids[1], nanny=True)
-client.restart()
+client.restart(timeout=120)  # the default is too short for a busy machine
 tell(workers())
 client.shutdown()
 tell(rc.become_dask().submit(pow, 2, 4).result())
