@@ -10,14 +10,15 @@ import argparse
 import os
 import subprocess
 import sys
-import venv
 from pathlib import Path
 
 DEFAULT_VENVS = Path(__file__).parent / ".venvs"
 
+RAY_PYTHON = "python3.14"  # Ray has no build for 3.15
+
 _COMMON = ("numpy", "psutil")
 REQUIREMENTS: dict[str, tuple[str, ...]] = {
-    "ray": ("ray", *_COMMON),
+    "ray": ("ray", "pandas", "scikit-learn", *_COMMON),  # also for `benchmarks.whole`
     "parsl": ("parsl", *_COMMON),
     "dask": ("distributed", *_COMMON),
     "ipyparallel": ("ipyparallel", *_COMMON),
@@ -38,7 +39,8 @@ def python_of(venvs: Path, name: str) -> Path:
 def install(venvs: Path, name: str) -> bool:
     """Create or update an environment; return whether everything could be installed."""
     if not python_of(venvs, name).exists():
-        venv.create(venvs / name, with_pip=True)
+        python = RAY_PYTHON if name == "ray" else sys.executable
+        subprocess.run([python, "-m", "venv", str(venvs / name)], check=True)
     command = [str(python_of(venvs, name)), "-m", "pip", "install", "--quiet", "--upgrade"]
     # A wheel or nothing: what would have to be compiled first is not measured.
     command += ["--only-binary", ":all:", *REQUIREMENTS[name]]

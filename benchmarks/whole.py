@@ -18,6 +18,7 @@ from pathlib import Path
 import psutil
 
 from benchmarks.figures import show
+from benchmarks.install import DEFAULT_VENVS, python_of
 from benchmarks.machine import environment, offline_ray
 from benchmarks.parts import save
 from benchmarks.scripts.systems import SYSTEMS
@@ -101,7 +102,8 @@ def measure(
     is_parallelz: bool,
 ) -> tuple[Sample, str]:
     """Run a script with an empty profile; return what it has used, and what it has printed."""
-    command = [sys.executable, str(script), *arguments, system]
+    python = python_of(DEFAULT_VENVS, "ray") if system == "Ray" else sys.executable
+    command = [str(python), str(script), *arguments, system]
     with (
         tempfile.TemporaryDirectory() as directory,
         tempfile.TemporaryFile("w+") as output,
