@@ -59,6 +59,24 @@ def test_tasks_have_the_settings_of_jax(tmp_path):
     strict_output_of(tmp_path, SETTINGS_OF_JAX)
 
 
+GLOBAL_SETTINGS_OF_JAX = """
+import jax
+from parallelz.parallel_map.threads.libraries import ThreadSettings
+
+jax.config.update("jax_enable_x64", True)
+with jax.debug_nans(True):
+    settings = ThreadSettings()
+jax.config.update("jax_enable_x64", False)  # as a task may, before the next thread starts
+with settings.applied():
+    assert jax.config.jax_debug_nans and not jax.config.x64_enabled
+"""
+
+
+def test_a_late_thread_follows_a_global_setting_of_jax(tmp_path):
+    pytest.importorskip("jax")
+    strict_output_of(tmp_path, GLOBAL_SETTINGS_OF_JAX)
+
+
 LIGHTGBM = """
 import lightgbm, numpy as np
 
