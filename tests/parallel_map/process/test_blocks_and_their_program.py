@@ -114,3 +114,30 @@ def test_workers_clear_the_memos_that_the_program_clears_and_no_others(tmp_path)
     done = run_project(tmp_path, CLEARED_MEMOS, lab=lab)
     assert done.stdout.split() == ["000", "000", "200", "230", "234", "534", "66", "76", "86"]
     assert done.stderr == ""
+
+
+CONFIGURED_MEMO = """
+import parallelz, lab
+
+for first in (2, 5):
+    lab.settings.cache_clear()
+    with parallelz.Cluster(n=1) as rc, parallelz.using(rc):
+        set_ups = [rc.add_initializer, rc[:].apply_sync, rc.add_initializer]
+        for rate, set_up in enumerate(set_ups, first):
+            lab.settings.cache_clear()
+            set_up(lab.configure, rate)
+            print(*parallelz.map(lab.rate, [0], progress=False))
+"""
+
+
+@pytest.mark.slow
+def test_an_earlier_clear_keeps_what_a_set_up_has_put_into_a_memo(tmp_path) -> None:
+    lab = """
+        import functools
+        @functools.cache
+        def settings(): return {"rate": 1}
+        def configure(rate): settings()["rate"] = rate
+        def rate(_): return settings()["rate"]
+    """
+    done = run_project(tmp_path, CONFIGURED_MEMO, lab=lab)
+    assert done.stdout.split() == ["2", "3", "4", "5", "6", "7"]
