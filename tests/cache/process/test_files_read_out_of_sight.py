@@ -139,6 +139,22 @@ def test_a_dict_of_word_stems_does_not_tie_items_to_each_other_s_files(run):
     assert run(script) == (["a9", *["a1"] * 119], 119)
 
 
+@changes_a_variable
+def test_a_dict_with_entries_that_grows_with_many_files_leaves_the_results_cached(run):
+    script = """
+        rates, items = {'default': '0'}, range(220)
+        def f(item):
+            k = item // 2
+            if k not in rates:
+                with open(f'rate_{k}.txt') as file: rates[k] = file.read()
+            return rates[k]
+    """
+    write("1", *range(110))
+    assert [run(script) for _ in range(2)] == [(["1"] * 220, 0), (["1"] * 220, 220)]
+    write("9", 109)
+    assert run(script) == ([*["1"] * 218, "9", "9"], 218)
+
+
 HOLDERS = {
     "global": """
         kept = {'a': [Station(0), Station(1)]}
