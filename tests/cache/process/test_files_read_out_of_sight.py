@@ -127,11 +127,12 @@ def test_a_file_that_fills_a_dict_with_entries_counts_for_later_tasks(run, memo)
 
 
 @changes_a_variable
-def test_a_dict_of_word_stems_does_not_tie_items_to_each_other_s_files(run):
-    script = """
-        stems, items = {'is': 'be'}, [f'rate_{k}.txt' for k in range(120)]
-        def f(path):
-            with open(path) as file: return stems.setdefault(path, 'a') + file.read()
+@pytest.mark.parametrize(("item", "name"), [("f'rate_{k}.txt'", "k"), ("k", "f'rate_{k}.txt'")])
+def test_a_dict_of_word_stems_does_not_tie_items_to_each_other_s_files(run, item, name):
+    script = f"""
+        stems, items = dict(was='be'), [{item} for k in range(120)]
+        def f(k):
+            with open({name}) as file: return stems.setdefault(k, 'a') + file.read()
     """
     write("1", *range(120))
     run(script)
