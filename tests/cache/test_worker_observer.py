@@ -286,7 +286,7 @@ def test_a_property_that_an_earlier_map_has_filled_follows_its_file(
         assert [*report_of(result).uses] == [(CONTENT, "0.txt")]
 
 
-def test_properties_of_many_files_are_cleared_unless_they_were_assigned(
+def test_properties_of_many_files_keep_their_values(
     observer_of: Observe, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(observing, "REMEMBERED_MAX", 2)
@@ -295,8 +295,22 @@ def test_properties_of_many_files_are_cleared_unless_they_were_assigned(
     rate = observer_of(stations=stations).wrap(lambda k: stations[k].rate, lambda: 0)
     rate(0)
     stations[0].rate = "corrected"
-    assert [len(report_of(rate(k)).uses) for k in range(1, 6)] == [2, 3, 1, 2, 3]
-    assert [vars(each).get("rate") for each in stations[:3]] == ["corrected", None, None]
+    assert [len(report_of(rate(k)).uses) for k in range(1, 6)] == [2, 3, 3, 3, 3]
+    assert [vars(each).get("rate") for each in stations[:3]] == ["corrected", "1", "1"]
+    Path("1.txt").write_text("9")
+    observer_of(stations=stations).wrap(lambda k: stations[k].rate, lambda: 0)(1)
+    assert [vars(each).get("rate") for each in stations[:2]] == ["corrected", "9"]
+
+
+def test_tasks_that_draw_from_a_cohort_depend_on_all_its_files(
+    observer_of: Observe, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(observing, "REMEMBERED_MAX", 2)
+    stations = stations_of(12)
+    rates = observer_of(stations=stations).wrap(
+        lambda count: [each.rate for each in stations[:count]], lambda: 0
+    )
+    assert [len(report_of(rates(k)).uses) for k in (8, 11, 12, 12)] == [8, 11, 12, 12]
 
 
 def test_one_property_of_many_files_is_loaded_once(

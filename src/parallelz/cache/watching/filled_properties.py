@@ -24,7 +24,7 @@ from parallelz.serialize.reducers.decorated import CACHED
 
 SEARCHED_MAX = 1_000_000  # objects behind a function's variables, which are searched once
 SEARCHED_AGAIN_MAX = 10_000  # objects in an item or a memo, which are searched for each task
-KEPT_MIN = 4  # objects whose properties are kept, however many files they have read
+KEPT_MIN = 4  # objects whose files count, however many they have read
 
 _HOLDERS = (dict, list, tuple, set, frozenset, deque, SimpleNamespace, partial, MethodType)
 
@@ -37,6 +37,7 @@ class _Filled:
     files: dict[Use, State] = dataclasses.field(default_factory=dict)
     # References by name, not ids, because an assigned value may get the id of a loaded one.
     values: dict[str, Callable[[], object]] = dataclasses.field(default_factory=dict)
+    load_count: int = 0  # of the files that its task has read through shared properties
 
     def is_empty(self) -> bool:
         return self.values.keys().isdisjoint(getattr(self.owner(), "__dict__", ()))
@@ -88,22 +89,19 @@ class FilledProperties:
         return bool(self._filled)
 
     def forget_outdated(self, here: Surroundings, count_max: int) -> dict[Use, State]:
-        """Clear a worker's properties if their files have changed, or are too many.
+        """Clear a worker's properties if their files have changed, and follow few files.
 
         Call this before a task. Return the files that no longer count for later tasks.
         """
         if self._filled and self._reached is None:
             self._share([*self._filled])
-        if not self._is_worker:
-            return self._forget_oldest(count_max)
         files = self.files_behind(())
-        # One property may have used another, so they are forgotten only together.
-        if (
-            (len(files) <= count_max or len(self._shared) <= KEPT_MIN)
-            and not all(each.is_empty() for each in self._shared.values())
+        # One property may have used another, so they are cleared only together.
+        if not self._is_worker or (
+            not all(each.is_empty() for each in self._shared.values())
             and all(itertools.starmap(here.has, files.items()))
         ):
-            return {}
+            return self._forget_oldest(count_max) if len(files) > count_max else {}
         for key, each in self._shared.items():
             each.clear()
             self._filled.pop(key, None)
@@ -111,12 +109,20 @@ class FilledProperties:
         return files
 
     def _forget_oldest(self, count_max: int) -> dict[Use, State]:
-        """Stop following the oldest objects until few files are left; return their files."""
+        """Stop following the oldest objects until few files are left; return their files.
+
+        Their values stay, because a task may have edited one, and noted that as done.
+        """
+        # Tasks that each draw from a large cohort depend on all its files.
+        count_max = max(count_max, *(2 * each.load_count for each in self._shared.values()))
+        newer: set[Use] = set()
         forgotten: dict[Use, State] = {}
-        while len(self._shared) > KEPT_MIN and len(self.files_behind(())) > count_max:
-            key = next(iter(self._shared))
-            forgotten |= self._shared.pop(key).files
-            self._filled.pop(key, None)
+        for place, (key, each) in enumerate([*reversed(self._shared.items())]):
+            newer.update(each.files)
+            if place >= KEPT_MIN and len(newer) > count_max:
+                forgotten |= self._shared.pop(key).files
+                if not self._is_worker:  # a worker's next map compares its files again
+                    self._filled.pop(key, None)
         return forgotten
 
     def note(self, record: Files, followed: Iterable[tuple[int, str]]) -> None:
@@ -131,13 +137,17 @@ class FilledProperties:
         for (key, name), (owner, uses) in properties.items():
             if (id(vars(owner)), name) not in skipped:
                 filled = self._filled.get(key) or self._add(owner)
-                loaded.append((key, filled.values, name, vars(owner).get(name)))
+                loaded.append((key, filled, name, vars(owner).get(name)))
                 read = (use for use in uses.copy() if use[1] not in record.written)
                 filled.files |= {use: record.before[use] for use in read}
         self._share([key for key, _ in properties])
-        for key, values, name, value in loaded:
+        shared = (uses for (key, _), (_, uses) in properties.items() if key in self._shared)
+        count = len({use for uses in shared for use in uses.copy()})
+        for key, filled, name, value in loaded:
+            filled.load_count = count
             # A value may lead back to a task's own object, which must not stay alive.
-            values[name] = _reference(value, may_hold=self._is_worker and key in self._shared)
+            may_hold = self._is_worker and key in self._shared
+            filled.values[name] = _reference(value, may_hold=may_hold)
 
     def files_behind(self, arguments: Iterable[object]) -> dict[Use, State]:
         """Return the files on which a task with these arguments may depend."""
