@@ -273,7 +273,7 @@ def stations_of(count: int) -> list[Any]:
     return [names["Station"](f"{k}.txt") for k in range(count)]
 
 
-def test_a_property_that_an_earlier_map_has_filled_follows_its_file(
+def test_a_property_that_an_earlier_map_has_filled_depends_on_its_old_file(
     observer_of: Observe,
 ) -> None:
     stations = stations_of(1)
@@ -282,8 +282,9 @@ def test_a_property_that_an_earlier_map_has_filled_follows_its_file(
         observer = observer_of(stations=stations)
         result = observer.wrap(lambda: stations[0].rate, lambda: 0)()
         observer.leave()
-        assert pickle.loads(pickle.dumps(result)) == text
+        assert pickle.loads(pickle.dumps(result)) == "1"  # as in a loop
         assert [*report_of(result).uses] == [(CONTENT, "0.txt")]
+        assert holds(report_of(result)) == (text == "1")
 
 
 def test_properties_of_many_files_keep_their_values(
@@ -297,9 +298,6 @@ def test_properties_of_many_files_keep_their_values(
     stations[0].rate = "corrected"
     assert [len(report_of(rate(k)).uses) for k in range(1, 6)] == [2, 3, 3, 3, 3]
     assert [vars(each).get("rate") for each in stations[:3]] == ["corrected", "1", "1"]
-    Path("1.txt").write_text("9")
-    observer_of(stations=stations).wrap(lambda k: stations[k].rate, lambda: 0)(1)
-    assert [vars(each).get("rate") for each in stations[:2]] == ["corrected", "9"]
 
 
 def test_tasks_that_draw_from_a_cohort_depend_on_all_its_files(
@@ -334,16 +332,18 @@ def test_one_property_of_many_files_is_loaded_once(
     assert surveys[0].rates is loaded
 
 
-def test_an_assigned_value_is_kept_at_the_address_of_the_loaded_one(
-    observer_of: Observe,
-) -> None:
-    [station] = stations = stations_of(1)
-    Path("0.txt").write_text("1" * 300)
-    length = observer_of(stations=stations).wrap(lambda: len(stations[0].rate), lambda: 0)
-    length()
-    address = id(vars(station).pop("rate"))
-    texts = [str(k).zfill(300) for k in range(1000)]
-    station.rate = assigned = next((k for k in texts if id(k) == address), texts[0])
-    Path("0.txt").write_text("2")
-    length()
-    assert station.rate is assigned
+def test_a_changed_file_does_not_undo_an_edit_that_a_flag_records(observer_of: Observe) -> None:
+    stations = stations_of(2)
+
+    def scaled(k: int) -> str:
+        if not getattr(stations[k], "is_scaled", False):
+            stations[k].rate += "0"
+            stations[k].is_scaled = True
+        return str(stations[k].rate)
+
+    rate = observer_of(stations=stations).wrap(scaled, lambda: 0)
+    rate(0)
+    rate(1)
+    Path("1.txt").write_text("22")
+    assert pickle.loads(pickle.dumps(rate(0))) == "10"
+    assert not holds(report_of(rate(1)))

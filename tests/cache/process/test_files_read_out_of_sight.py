@@ -80,6 +80,20 @@ def test_a_look_during_a_late_import_counts_for_all_tasks_of_that_worker(tmp_pat
         assert strict_output_of(tmp_path, script, model=model).split() == [rate] * 3
 
 
+@pytest.mark.slow
+def test_the_property_of_a_late_module_counts_for_all_tasks_of_that_worker(tmp_path):
+    script = """
+        import model
+        print(*parallelz.map(model.rate, range(3), n=1, cache="cache", progress=False))
+    """
+    model = "def rate(k):\n    import config\n    return config.all[0].rate"
+    config = STATION + "all = [Station(0)]"
+    for rate in "19":
+        (tmp_path / "rate_0.txt").write_text(rate)
+        printed = strict_output_of(tmp_path, script, model=model, config=config)
+        assert printed.split() == [rate] * 3
+
+
 USED_MEMOS = {
     "None": """
         kept = {'rate': None}

@@ -3,6 +3,9 @@
 Only the first use of ``stations[k].rate`` reads its file, and later ones cause no event. So the
 file counts for each later task that can reach the object, through its function or its item.
 An object that a task has made for itself concerns no other task.
+
+No property is ever cleared, because a task may have edited its value. If a running worker has
+one whose file has changed since, its results are not stored.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ from __future__ import annotations
 import dataclasses
 import gc
 import itertools
+import sys
 import weakref
 from collections import deque
 from collections.abc import Callable, Container, Iterable
@@ -18,7 +22,7 @@ from types import MethodType, SimpleNamespace
 from typing import Any
 
 from parallelz.cache.watching.file_events import Files
-from parallelz.serialize.fingerprints.uses import State, Surroundings, Use
+from parallelz.serialize.fingerprints.uses import State, Use
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.reducers.decorated import CACHED
 
@@ -35,19 +39,11 @@ class _Filled:
 
     owner: Callable[[], object]  # a weak reference, if the object allows one
     files: dict[Use, State] = dataclasses.field(default_factory=dict)
-    # References by name, not ids, because an assigned value may get the id of a loaded one.
-    values: dict[str, Callable[[], object]] = dataclasses.field(default_factory=dict)
+    names: set[str] = dataclasses.field(default_factory=set)
     load_count: int = 0  # of the files that its task has read through shared properties
 
     def is_empty(self) -> bool:
-        return self.values.keys().isdisjoint(getattr(self.owner(), "__dict__", ()))
-
-    def clear(self) -> None:
-        """Let the properties read again, except those to which a value was assigned since."""
-        attributes = getattr(self.owner(), "__dict__", {})
-        for name, loaded in self.values.items():
-            if attributes.get(name) is loaded():
-                attributes.pop(name, None)
+        return self.names.isdisjoint(getattr(self.owner(), "__dict__", ()))
 
 
 _of_worker: dict[int, _Filled] = {}
@@ -63,8 +59,7 @@ class FilledProperties:
     memories
         The labels of those parts that tasks may fill.
     is_worker
-        A worker's objects may outlast a map. The program's are in the next map's key, and
-        are never cleared: it may use them later, after tasks have edited their values.
+        A worker's objects may outlast a map. The program's are in the next map's key.
 
     Attributes
     ----------
@@ -84,35 +79,29 @@ class FilledProperties:
         self._filled = _of_worker if is_worker else {}  # by the ids of their objects
         self._shared: dict[int, _Filled] = {}  # those that the function itself reaches
         self._reached: dict[int, object] | None = None
+        self._searched_modules = {*sys.modules}  # the key covers what is used of these
 
     def __bool__(self) -> bool:
         return bool(self._filled)
 
-    def forget_outdated(self, here: Surroundings, count_max: int) -> dict[Use, State]:
-        """Clear a worker's properties if their files have changed, and follow few files.
+    def forget_outdated(self, count_max: int) -> dict[Use, State]:
+        """Stop following objects that the user's code has emptied, or that are too many.
 
         Call this before a task. Return the files that no longer count for later tasks.
         """
         if self._filled and self._reached is None:
             self._share([*self._filled])
         files = self.files_behind(())
-        # One property may have used another, so they are cleared only together.
-        if not self._is_worker or (
-            not all(each.is_empty() for each in self._shared.values())
-            and all(itertools.starmap(here.has, files.items()))
-        ):
+        # One property may have used another, so they are empty only together.
+        if not (self._is_worker and all(each.is_empty() for each in self._shared.values())):
             return self._forget_oldest(count_max) if len(files) > count_max else {}
-        for key, each in self._shared.items():
-            each.clear()
+        for key in self._shared:
             self._filled.pop(key, None)
         self._shared.clear()
         return files
 
     def _forget_oldest(self, count_max: int) -> dict[Use, State]:
-        """Stop following the oldest objects until few files are left; return their files.
-
-        Their values stay, because a task may have edited one, and noted that as done.
-        """
+        """Stop following the oldest objects until few files are left; return their files."""
         # Tasks that each draw from a large cohort depend on all its files.
         count_max = max(count_max, *(2 * each.load_count for each in self._shared.values()))
         newer: set[Use] = set()
@@ -137,17 +126,15 @@ class FilledProperties:
         for (key, name), (owner, uses) in properties.items():
             if (id(vars(owner)), name) not in skipped:
                 filled = self._filled.get(key) or self._add(owner)
-                loaded.append((key, filled, name, vars(owner).get(name)))
+                loaded.append(filled)
+                filled.names.add(name)
                 read = (use for use in uses.copy() if use[1] not in record.written)
                 filled.files |= {use: record.before[use] for use in read}
         self._share([key for key, _ in properties])
         shared = (uses for (key, _), (_, uses) in properties.items() if key in self._shared)
         count = len({use for uses in shared for use in uses.copy()})
-        for key, filled, name, value in loaded:
+        for filled in loaded:
             filled.load_count = count
-            # A value may lead back to a task's own object, which must not stay alive.
-            may_hold = self._is_worker and key in self._shared
-            filled.values[name] = _reference(value, may_hold=may_hold)
 
     def files_behind(self, arguments: Iterable[object]) -> dict[Use, State]:
         """Return the files on which a task with these arguments may depend."""
@@ -169,6 +156,12 @@ class FilledProperties:
         if self._reached is None:
             values = [self.function, *(value for _, _, value in self._parts())]
             self._reached = _own_in(values, SEARCHED_MAX)
+        if len(sys.modules) != len(self._searched_modules):  # a task has imported some
+            late = [
+                sys.modules.get(k) for k in {*sys.modules} - self._searched_modules if is_own(k)
+            ]
+            self._reached |= _own_in((getattr(k, "__dict__", None) for k in late), SEARCHED_MAX)
+            self._searched_modules = {*sys.modules}
         kept: Container[int] = ()
         if any(key not in self._reached for key in keys):  # a task may have added it to a memo
             memos = (value for label, _, value in self._parts() if label in self._memories)
@@ -176,14 +169,6 @@ class FilledProperties:
         for key in keys:
             if (key in self._reached or key in kept) and (filled := self._filled.get(key)):
                 self._shared[key] = filled
-
-
-def _reference(value: object, *, may_hold: bool) -> Callable[[], object]:
-    """Return a weak reference if possible, else a strong one or one that leads to nothing."""
-    try:
-        return weakref.ref(value)
-    except TypeError:
-        return (lambda: value) if may_hold else object
 
 
 def _own_in(values: Iterable[object], count_max: int) -> dict[int, object]:
