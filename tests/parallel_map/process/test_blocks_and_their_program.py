@@ -141,3 +141,41 @@ def test_an_earlier_clear_keeps_what_a_set_up_has_put_into_a_memo(tmp_path) -> N
     """
     done = run_project(tmp_path, CONFIGURED_MEMO, lab=lab)
     assert done.stdout.split() == ["2", "3", "4", "5", "6", "7"]
+
+
+MEMO_SET_UP_ON_BOTH_SIDES = """
+import pathlib, parallelz, lab
+
+def show():
+    print(*parallelz.map(lab.rate, [0], progress=False))
+
+with parallelz.Cluster(n=1) as rc, parallelz.using(rc):
+    for rate in "12":  # without a set-up, it does not matter that the program loads again
+        pathlib.Path("data").write_text(rate)
+        lab.settings.cache_clear()
+        lab.settings()
+        rc[:]["unrelated"] = rate
+        show()
+    for rate, set_up in enumerate([rc[:].apply_sync, rc.add_initializer], 3):
+        set_up(lab.configure, rate)
+        lab.configure(rate)
+        show()
+    pathlib.Path("data").write_text("5")
+    lab.settings.cache_clear()
+    show()
+"""
+
+
+@pytest.mark.slow
+def test_a_set_up_of_the_program_keeps_the_same_set_up_of_the_workers(tmp_path) -> None:
+    lab = """
+        import functools, pathlib
+        @functools.cache
+        def settings(): return {"rate": pathlib.Path("data").read_text()}
+        def configure(rate):
+            settings.cache_clear()
+            settings()["rate"] = rate
+        def rate(_): return settings()["rate"]
+    """
+    done = run_project(tmp_path, MEMO_SET_UP_ON_BOTH_SIDES, lab=lab)
+    assert done.stdout.split() == ["1", "2", "3", "4", "5"]
