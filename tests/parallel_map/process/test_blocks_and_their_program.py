@@ -161,7 +161,7 @@ with parallelz.Cluster(n=1) as rc, parallelz.using(rc):
         lab.configure(rate)
         show()
     pathlib.Path("data").write_text("5")
-    lab.settings.cache_clear()
+    rc[:].apply_sync(lambda: lab.settings.cache_clear())
     show()
 """
 

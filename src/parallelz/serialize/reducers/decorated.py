@@ -14,7 +14,6 @@ import functools
 import os
 import pickle
 import sys
-import weakref
 from collections.abc import Callable, Iterable, Mapping
 from types import FunctionType
 from typing import Any
@@ -76,7 +75,6 @@ def sent_attributes_of(function: Callable[..., object]) -> dict[str, object]:
 clears: dict[str, bytes] = {}
 """A random mark for the program's latest ``cache_clear()`` of each memo, by its name."""
 
-_cleared: weakref.WeakValueDictionary[str, Any] = weakref.WeakValueDictionary()
 _followed: dict[str, bytes] = {}  # on an engine
 
 
@@ -97,14 +95,7 @@ def _clear_and_note(memo: Any) -> None:  # noqa: ANN401 - `CACHED`
     CACHED.cache_clear(memo)
     caller = sys._getframe().f_back  # an exit handler has none
     if caller is None or not caller.f_code.co_filename.startswith(PACKAGE_DIR):
-        _cleared[_name_of(memo)] = memo
         clears[_name_of(memo)] = os.urandom(8)
-
-
-def is_filled_again(name: str) -> bool:
-    """Return whether the program's memo of this name in `clears` has entries."""
-    memo = _cleared.get(name)
-    return memo is not None and memo.cache_info().currsize > 0
 
 
 def follow_clears(marks: Mapping[str, bytes]) -> None:
