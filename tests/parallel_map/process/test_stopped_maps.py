@@ -139,6 +139,7 @@ def test_a_slow_checkpoint_is_whole_after_ctrl_c(run, folder, capsys):
     program = os.getpid()
 
     def train(number):
+        time.sleep(0.5)  # Ctrl-C between `imap` and its loop would not reach the map
         try:
             os.kill(program, signal.SIGINT)
             wait_at(folder / "never")
