@@ -9,13 +9,15 @@ import textwrap
 import time
 from collections import deque
 from collections.abc import Iterable, Iterator
-from typing import Self
+from functools import cache
+from typing import Any, Self
 
 from parallelz.display.debugger_time import last_closed_s
 from parallelz.display.live_lines import NotebookLines, TerminalLines, live_lines
 from parallelz.ipython_shell import running_shell
 from parallelz.system.output import streams
 from parallelz.system.output.safe_writes import write_safely
+from parallelz.system.python.signal_delay import signal_delay
 
 FORMAT = "{l_bar}{bar}| {n_fmt}/{total_fmt} [{elapsed}<{left}, {rate_fmt}{postfix}]"
 """The format of tqdm, but with our own estimate of the remaining time."""
@@ -149,8 +151,7 @@ class Bar:
         elapsed_s, rate = time.monotonic() - self._began_s, self._rate()
         if full := self._text_without_work(form, elapsed_s):
             return full
-        from tqdm.std import tqdm
-
+        tqdm = _tqdm()
         # An estimate from the durations of tasks would include their time in the debugger.
         is_debugged = self._initial_s > self._began_s and self.done < self._total
         left_s = None if is_debugged else self.left_s
@@ -226,6 +227,14 @@ def with_bar[T](items: Iterable[T], total: int, label: str) -> Iterator[T]:
                 shown_s = time.monotonic()
                 bar.show()
             yield item
+
+
+@cache
+def _tqdm() -> Any:  # noqa: ANN401 - its class cannot be named before the import
+    # Tasks run already, and Python would ignore a Ctrl-C in one of importlib's callbacks.
+    with signal_delay.held():
+        from tqdm.std import tqdm
+    return tqdm
 
 
 def _is_ascii() -> bool:

@@ -156,6 +156,26 @@ def test_a_map_without_a_cluster_imports_none(form, tmp_path, monkeypatch):
     assert count <= budget
 
 
+CTRL_C_IN_CALLBACK = """
+class Callback:  # Python ignores its errors, as it does those of importlib's own callbacks
+    def __del__(self):
+        signal.raise_signal(signal.SIGINT)
+
+def press(event, arguments):
+    if event == "import" and arguments[0] == {module!r}:
+        Callback()
+
+sys.addaudithook(press)
+show(KeyboardInterrupt, lambda: parallelz.map(time.sleep, [10]))
+"""
+
+
+@on_bare_forks
+@pytest.mark.parametrize("module", ["parallelz.display.progress", "tqdm.utils"])
+def test_ctrl_c_is_not_lost_while_the_bar_is_imported(module, tmp_path, monkeypatch):
+    run(TASKS + CTRL_C_IN_CALLBACK.format(module=module), tmp_path, monkeypatch)
+
+
 @on_bare_forks
 @pytest.mark.parametrize("form", WITH_CLUSTER)
 def test_a_cluster_keeps_its_budget_of_modules(form, tmp_path, monkeypatch):
