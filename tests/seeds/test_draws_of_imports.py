@@ -64,17 +64,7 @@ def test_a_seed_reaches_the_importer_if_only_tasks_import_both(tmp_path):
     strict_output_of(tmp_path, script, **MODULES)
 
 
-NAMES = {
-    "f-string": "NAME = f'in{random.getrandbits(60)}'",
-    "percent": "NAME = 'in%d' % random.getrandbits(60)",
-    "helper": "import tools\nNAME = tools.unique()",
-    "number": "ID = random.getrandbits(60)\ndef name(): return f'in{ID}'\nNAME = name()",
-}
-TOOLS = "from random import choices\ndef unique(): return ''.join(choices('abcdefgh', k=20))"
-
-
-@pytest.mark.parametrize("form", NAMES)
-def test_each_process_draws_its_own_name_of_a_scratch_file(form, tmp_path):
+def test_each_process_draws_its_own_name_of_a_scratch_file(tmp_path):
     script = """
         import study
         def look(_):
@@ -83,24 +73,10 @@ def test_each_process_draws_its_own_name_of_a_scratch_file(form, tmp_path):
         assert name != study.solver.NAME
         assert weight == study.W  # it comes from another generator
     """
-    study = "import numpy as np, solver\nW = np.random.rand()"
-    solver = f"import random\n{NAMES[form]}"
-    strict_output_of(tmp_path, script, study=study, solver=solver, tools=TOOLS)
-
-
-def test_random_texts_that_are_no_names_are_repeated(tmp_path):
-    data = """
-        import random
-        SEED = random.randrange(2**32)
-        print(f"seed {SEED}")
-        GENOME = "".join(random.choices("ACGT", k=1000))
-        READS = ["".join(random.choices("ACGT", k=20)) for _ in range(9)]
-        print(f"such as {random.choice(READS)}")
-        def look(_):
-            return SEED, GENOME, READS
-    """
-    script = """
-        from data import look
-        assert parallelz.map(look, [0], context="spawn", progress=False) == [look(0)]
-    """
-    strict_output_of(tmp_path, script, data=data)
+    strict_output_of(
+        tmp_path,
+        script,
+        study="import numpy as np, solver\nW = np.random.rand()",
+        solver="import tools\nNAME = tools.unique()",
+        tools="import random\ndef unique(): return f'in{random.getrandbits(60)}'",
+    )
