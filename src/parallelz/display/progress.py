@@ -162,7 +162,7 @@ class Bar:
             form = form.replace(", {rate_fmt}", "")
         text: str = tqdm.format_meter(
             self.done,
-            self._total or None,  # type: ignore[arg-type]
+            self._total or None,
             elapsed_s,
             ncols=self._columns(),
             prefix=self._label,
