@@ -7,10 +7,10 @@ pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 MODULES = {
     "config": "import numpy as np\nnp.random.seed(1)\nW = np.random.rand()",
-    "reservoir": "import config, random, numpy as np\nW = np.random.rand(), random.random()",
-    "between": "import random\nA = random.random()\nimport inner\nW = A, random.random()",
-    "inner": "import random\nW = random.random()",
-    "later": "import random\nA = random.random()\nimport inner\nW = A, random.random()",
+    "reservoir": "import config, random, numpy as np\nW = np.random.rand(), random.gauss()",
+    "between": "import random\nA = random.gauss()\nimport inner\nW = A, random.gauss()",
+    "inner": "import random\nW = random.gauss()",
+    "later": "import random\nA = random.gauss()\nimport inner\nW = A, random.gauss()",
 }
 
 SCRIPT = """

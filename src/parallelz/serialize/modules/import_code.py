@@ -1,14 +1,10 @@
-"""Reads the source of the user's modules: what their imports run, and which names they draw."""
+"""Finds in the source of the user's modules the code that their imports run."""
 
 from __future__ import annotations
 
 import ast
-import re
 import sys
-from collections import defaultdict
 from collections.abc import Iterator, Mapping
-from functools import lru_cache
-from types import ModuleType
 from typing import Any, NamedTuple
 
 from parallelz.serialize.modules import user_modules
@@ -16,8 +12,6 @@ from parallelz.serialize.modules.files import tree_of
 
 DRAWS = {"random", "randint", "randrange", "getrandbits", "choice", "choices"}
 CONSTRUCTORS = ("__new__", "__init__", "__post_init__")
-_DRAW_CALL = re.compile(rf"\b({'|'.join(DRAWS)})\(")  # to parse each module would be slow
-_NAME_LENGTH_MAX = 255
 
 type Texts = tuple[tuple[str, str], ...]  # the name and the source of each module
 type Code = tuple[Mapping[str, Any], ast.AST]  # with the variables of its module
@@ -87,69 +81,3 @@ def makes_text(node: ast.AST) -> bool:
             return True
         case _:
             return called_by(node) in ("join", "format", "str")
-
-
-@lru_cache(maxsize=1)
-def generators_of_names(texts: Texts, drawing: tuple[str, ...]) -> frozenset[str]:
-    """Guess from which global generators the imports of the modules `drawing` make a name.
-
-    If workers repeated those draws, they would overwrite each other's scratch files.
-    """
-    texts = tuple((k, text) for k, text in texts if k in drawing or _DRAW_CALL.search(text))
-    if not any(_DRAW_CALL.search(text) for _, text in texts):
-        return frozenset()
-    imports, functions = definitions_in(texts)
-    starts = {k: [each for each in imports.get(k, ()) if _may_name(*each)] for k in drawing}
-    found, used, drawn = set[str](), set[str](), defaultdict[str, set[str]](set)
-    for module, variables, node in reached(starts, functions):
-        if makes_text(node):
-            found |= _generators_in(node, variables)
-            used.update(_variables_in_names(node))
-        elif (name := _assigned_by(node)) and (sources := _generators_in(node, variables)):
-            drawn[name] |= sources
-            if type(variables.get(name)) is int:  # tasks may make a name from it
-                used.update({name} & {*_variables_in_names(tree_of(dict(texts)[module]))})
-    return frozenset(found.union(*(drawn[name] for name in used)))
-
-
-def _assigned_by(node: ast.AST) -> str:
-    match node:
-        case ast.Assign([ast.Name(name)]) | ast.AnnAssign(ast.Name(name)):
-            return name
-        case _:
-            return ""
-
-
-def _may_name(variables: Mapping[str, Any], statement: ast.AST) -> bool:
-    """Return False for a message, and for data such as a random sequence of bases."""
-    value: Any = variables.get(_assigned_by(statement))
-    is_data = type(value) is list or (type(value) is str and len(value) > _NAME_LENGTH_MAX)
-    return not (is_data or _is_message(statement))
-
-
-def _is_message(node: ast.AST) -> bool:
-    is_log = isinstance(node, ast.Expr) and called_by(node.value) in ("print", "info")
-    return is_log or isinstance(node, ast.Raise)
-
-
-def _generators_in(code: ast.AST, variables: Mapping[str, Any]) -> set[str]:
-    """Return the global generators that this code calls, by their names in `draws`."""
-    found = set()
-    for node in ast.walk(code):
-        if isinstance(node, ast.Call) and called_by(node) in DRAWS:
-            word, dot, _ = ast.unparse(node.func).partition(".")
-            if type(first := variables.get(word)) is ModuleType:
-                found.add("numpy.random" if "numpy" in first.__name__ else first.__name__)
-            elif not dot or word == "random":  # otherwise an object has its own generator
-                found.add("random")
-    return found
-
-
-def _variables_in_names(code: ast.AST) -> Iterator[str]:
-    """Yield the variables from which this code makes texts, other than messages."""
-    waiting = [code]
-    for node in waiting:
-        if makes_text(node) and called_by(node) != "str":  # as for ``PYTHONHASHSEED``
-            yield from (each.id for each in ast.walk(node) if isinstance(each, ast.Name))
-        elif not _is_message(node):
-            waiting += ast.iter_child_nodes(node)
