@@ -25,8 +25,8 @@ from parallelz.serialize.modules.import_code import (
 _ARGUMENTS_MAX = {"random": 0, "randint": 2, "randrange": 3, "getrandbits": 1, "randbytes": 1}
 """The functions that draw a single id; a further argument is numpy's `size`."""
 
-_IN_TEXTS = {*DRAWS, *_ARGUMENTS_MAX, "sample", "uniform", "rand"}
-_CALL = re.compile(rf"\b({'|'.join(_IN_TEXTS)})\(")  # to parse each module would be slow
+_IN_IDS = {*DRAWS, *_ARGUMENTS_MAX, "sample", "uniform", "rand"}
+_CALL = re.compile(rf"\b({'|'.join(_IN_IDS)})\(")  # to parse each module would be slow
 _LOOPS = (ast.For, ast.ListComp, ast.DictComp, ast.GeneratorExp)
 _NAME_LENGTH_MAX = 255
 
@@ -40,14 +40,14 @@ def generators_of_ids(texts: Texts, drawing: tuple[str, ...]) -> frozenset[str]:
         tuple((name, text) for name, text in texts if name in drawing or _CALL.search(text))
     )
     starts = {k: [each for each in imports.get(k, ()) if not _is_data(*each)] for k in drawing}
-    found, in_loops, in_texts = set[str](), set[ast.AST](), set[ast.AST]()
+    found, in_loops, in_ids = set[str](), set[ast.AST](), set[ast.AST]()
     for _, variables, node in reached(starts, functions):
         if isinstance(node, _LOOPS):
             in_loops.update(ast.walk(node))
-        elif makes_text(node):
-            in_texts.update(ast.walk(node))
+        elif makes_text(node) or called_by(node) == "int":
+            in_ids.update(ast.walk(node))
         elif isinstance(node, ast.Call) and (
-            (node in in_texts and called_by(node) in _IN_TEXTS)
+            (node in in_ids and called_by(node) in _IN_IDS)
             or (node not in in_loops and _draws_one(node))
         ):
             found.add(_generator_of(node, variables))
