@@ -6,8 +6,8 @@ from helpers_projects import strict_output_of
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 MODULES = {
-    "config": "import numpy as np\nnp.random.seed(1)\nW = np.random.rand()",
-    "reservoir": "import config, random, numpy as np\nW = np.random.rand(), random.gauss()",
+    "config": "import numpy as np\nnp.random.seed(1)\nW = np.random.randn()",
+    "reservoir": "import config, random, numpy as np\nW = np.random.randn(), random.gauss()",
     "between": "import random\nA = random.gauss()\nimport inner\nW = A, random.gauss()",
     "inner": "import random\nW = random.gauss()",
     "later": "import random\nA = random.gauss()\nimport inner\nW = A, random.gauss()",
@@ -76,7 +76,7 @@ def test_each_process_draws_its_own_name_of_a_scratch_file(tmp_path):
     strict_output_of(
         tmp_path,
         script,
-        study="import numpy as np, solver\nW = np.random.rand()",
+        study="import numpy as np, solver\nW = np.random.randn()",
         solver="import tools\nNAME = tools.unique()",
         tools="import random\ndef unique(): return f'in{random.getrandbits(60)}'",
     )

@@ -1,7 +1,8 @@
-"""Guesses whether an import draws an *id*: a single number, or a short text.
+"""Guesses whether an import draws an *id*, such as a single number or a short text.
 
-An id may name a scratch file or seed a generator, so each worker needs its own. Other draws are
-data, such as weights or a split, which all workers must share.
+An id may name a scratch file or seed a generator, so each worker needs its own. All workers
+must share *data*, such as weights or a split. Names have too many spellings to list, so a draw
+counts as an id unless it asks for an array, or its statement has left data in a variable.
 """
 
 from __future__ import annotations
@@ -13,21 +14,18 @@ from functools import lru_cache
 from types import ModuleType
 from typing import Any
 
-from parallelz.serialize.modules.import_code import (
-    DRAWS,
-    Texts,
-    called_by,
-    definitions_in,
-    makes_text,
-    reached,
-)
+from parallelz.serialize.modules.import_code import Texts, called_by, definitions_in, reached
+from parallelz.system.python.named_classes import imported
 
-_ARGUMENTS_MAX = {"random": 0, "randint": 2, "randrange": 3, "getrandbits": 1, "randbytes": 1}
-"""The functions that draw a single id; a further argument is numpy's `size`."""
+_ARGUMENTS_MAX = {
+    **dict.fromkeys(("random", "rand"), 0),
+    **dict.fromkeys(("choice", "getrandbits", "randbytes"), 1),
+    **dict.fromkeys(("choices", "randint", "sample", "uniform"), 2),
+    "randrange": 3,
+}
+"""The functions that may draw an id. A further argument is the `size` of an array."""
 
-_IN_IDS = {*DRAWS, *_ARGUMENTS_MAX, "sample", "uniform", "rand"}
-_CALL = re.compile(rf"\b({'|'.join(_IN_IDS)})\(")  # to parse each module would be slow
-_LOOPS = (ast.For, ast.ListComp, ast.DictComp, ast.GeneratorExp)
+_CALL = re.compile(rf"\b({'|'.join(_ARGUMENTS_MAX)})\(")  # to parse each module would be slow
 _NAME_LENGTH_MAX = 255
 
 
@@ -39,34 +37,34 @@ def generators_of_ids(texts: Texts, drawing: tuple[str, ...]) -> frozenset[str]:
     imports, functions = definitions_in(
         tuple((name, text) for name, text in texts if name in drawing or _CALL.search(text))
     )
-    starts = {k: [each for each in imports.get(k, ()) if not _is_data(*each)] for k in drawing}
-    found, in_loops, in_ids = set[str](), set[ast.AST](), set[ast.AST]()
-    for _, variables, node in reached(starts, functions):
-        if isinstance(node, _LOOPS):
-            in_loops.update(ast.walk(node))
-        elif makes_text(node) or called_by(node) == "int":
-            in_ids.update(ast.walk(node))
-        elif isinstance(node, ast.Call) and (
-            (node in in_ids and called_by(node) in _IN_IDS)
-            or (node not in in_loops and _draws_one(node))
-        ):
-            found.add(_generator_of(node, variables))
+    starts = {
+        k: [each for each in imports.get(k, ()) if not _sets_data(*each)] for k in drawing
+    }
+    found = {
+        _generator_of(node, variables)
+        for _, variables, node in reached(starts, functions)
+        if isinstance(node, ast.Call)
+        and len(node.args) <= _ARGUMENTS_MAX.get(called_by(node), -1)
+        and all(each.arg != "size" for each in node.keywords)
+    }
     return frozenset(found - {""})
 
 
-def _is_data(variables: Mapping[str, Any], statement: ast.AST) -> bool:
-    """Return whether this has assigned a list, or a long text such as a sequence of bases."""
+def _sets_data(variables: Mapping[str, Any], statement: ast.AST) -> bool:
     match statement:
-        case ast.Assign([ast.Name(name)]):
-            kind = type(variables.get(name))
-            return kind is list or (kind is str and len(variables[name]) > _NAME_LENGTH_MAX)
+        case ast.Assign([target]) | ast.AnnAssign(target):
+            targets = target.elts if isinstance(target, ast.Tuple) else [target]
+            return all(_is_data(variables.get(getattr(k, "id", ""))) for k in targets)
         case _:
             return False
 
 
-def _draws_one(call: ast.Call) -> bool:
-    has_size = any(each.arg == "size" for each in call.keywords)
-    return not has_size and len(call.args) <= _ARGUMENTS_MAX.get(called_by(call), -1)
+def _is_data(value: Any) -> bool:  # noqa: ANN401 - any object
+    if type(value) is str:
+        return len(value) > _NAME_LENGTH_MAX
+    if type(value) in (list, set):  # but not the letters of a name
+        return not all(type(each) is str and len(each) == 1 for each in value)
+    return issubclass(type(value), imported("numpy.ndarray", "pandas.DataFrame"))
 
 
 def _generator_of(call: ast.Call, variables: Mapping[str, Any]) -> str:

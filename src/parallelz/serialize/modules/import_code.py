@@ -10,7 +10,6 @@ from typing import Any, NamedTuple
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.files import tree_of
 
-DRAWS = {"random", "randint", "randrange", "getrandbits", "choice", "choices"}
 CONSTRUCTORS = ("__new__", "__init__", "__post_init__")
 
 type Texts = tuple[tuple[str, str], ...]  # the name and the source of each module
@@ -73,11 +72,3 @@ def reached(
 def called_by(node: ast.AST) -> str:
     called = node.func if isinstance(node, ast.Call) else None
     return getattr(called, "attr", "") or getattr(called, "id", "")
-
-
-def makes_text(node: ast.AST) -> bool:
-    match node:
-        case ast.JoinedStr() | ast.BinOp(ast.Constant(str()), ast.Mod() | ast.Add()):
-            return True
-        case _:
-            return called_by(node) in ("join", "format", "str")
