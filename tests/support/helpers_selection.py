@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import re
+import zlib
 from pathlib import Path
 
 import pytest
@@ -18,7 +19,7 @@ def read_list(name: str) -> set[str]:
     return {line for line in lines if line and not line.startswith("#")}
 
 
-SMOKE, SLOW = read_list("smoke"), read_list("slow")
+SMOKE, SLOW, LONG = read_list("smoke"), read_list("slow"), read_list("long")
 SMOKE_FILES = {TESTS.parent / entry.partition("::")[0] for entry in SMOKE}
 
 
@@ -56,11 +57,13 @@ def is_needing(test: pytest.Function, libraries: str) -> bool:
 
 
 def add_markers(test: pytest.Item) -> None:
-    """Mark a test as `slow` if it is listed, and as `quick` if plain `pytest` runs it."""
+    """Mark a test as `slow` or `long` if listed, and as `quick` if plain `pytest` runs it."""
     function = test.nodeid.partition("[")[0]
     names = {test.nodeid, function, function.partition("::")[0]}
     if names & SLOW:
         test.add_marker("slow")
+    if names & LONG and zlib.crc32(test.nodeid.encode()) % 4:
+        test.add_marker("long")
     markers = {marker.name for marker in test.iter_markers()}
     if markers & {"service", "extended"}:
         return
