@@ -25,6 +25,7 @@ def generators_of(monkeypatch):
     [
         "ID = int(random.random() * 1e9)",
         "CONFIG = {'run': randint(0, 999)}",
+        "COMMAND = ['solver', '--id', randint(0, 999)]",
         "rng = random.Random(random.getrandbits(60))",
         "NAME = random.randbytes(4).hex()",
         "class Job:\n def __init__(self): self.id = random.randrange(999)\nJOB = Job()",
@@ -41,7 +42,11 @@ def test_ids_from_random(code, generators_of):
 
 @pytest.mark.parametrize(
     "code",
-    ["NAME = str(np.random.rand())", "from numpy.random import randint\nID = randint(9)"],
+    [
+        "NAME = str(np.random.rand())",
+        "NAME = np.random.bytes(6).hex()",
+        "from numpy.random import randint\nID = randint(9)",
+    ],
 )
 def test_ids_from_numpy(code, generators_of):
     assert generators_of(code) == {"numpy.random"}
@@ -58,6 +63,7 @@ def test_ids_from_numpy(code, generators_of):
         "def split(): return [random.random()], [random.random()]\nTRAIN, TEST = split()",
         "ORDER = [*range(9)]\nrandom.shuffle(ORDER)",
         "W = random.gauss()\ndef task(x): return f'in{randint(0, 999)}'",
+        "EMPTY = bytes(9)",
         "rng = random.Random(0)\nID = rng.randint(0, 999)",
         "GENOME = ''.join(choices('ACGT', k=1000))",
         "READS = [''.join(choices('ACGT', k=20)) for _ in range(9)]",

@@ -8,6 +8,7 @@ counts as an id unless it asks for an array, or its statement has left data in a
 from __future__ import annotations
 
 import ast
+import builtins
 import re
 from collections.abc import Mapping
 from functools import lru_cache
@@ -19,7 +20,7 @@ from parallelz.system.python.named_classes import imported
 
 _ARGUMENTS_MAX = {
     **dict.fromkeys(("random", "rand"), 0),
-    **dict.fromkeys(("choice", "getrandbits", "randbytes"), 1),
+    **dict.fromkeys(("bytes", "choice", "getrandbits", "randbytes"), 1),
     **dict.fromkeys(("choices", "randint", "sample", "uniform"), 2),
     "randrange": 3,
 }
@@ -52,6 +53,8 @@ def generators_of_ids(texts: Texts, drawing: tuple[str, ...]) -> frozenset[str]:
 
 def _sets_data(variables: Mapping[str, Any], statement: ast.AST) -> bool:
     match statement:
+        case ast.Assign(value=ast.List()):  # such as a command line
+            return False
         case ast.Assign([target]) | ast.AnnAssign(target):
             targets = target.elts if isinstance(target, ast.Tuple) else [target]
             return all(_is_data(variables.get(getattr(k, "id", ""))) for k in targets)
@@ -70,7 +73,7 @@ def _is_data(value: Any) -> bool:  # noqa: ANN401 - any object
 def _generator_of(call: ast.Call, variables: Mapping[str, Any]) -> str:
     """Return its name in `system.imports.draws`; "" for torch's, and for an object's own."""
     word, dot, _ = ast.unparse(call.func).partition(".")
-    first = variables.get(word)
+    first = variables.get(word, vars(builtins).get(word))
     if dot:  # a function's own import is in no variable
         home = first.__name__ if type(first) is ModuleType else word
     else:
