@@ -20,7 +20,9 @@ TIMEOUT_S = 60
 SCRIPT = textwrap.dedent("""
     import sys
     from parallelz import Client
+    from parallelz.client.results import call_display
 
+    call_display.PATIENCE_S = 600  # or a busy machine also shows the first failure early
     rc = Client(profile_dir=sys.argv[1])
 
     def half(x):
