@@ -1,40 +1,42 @@
-"""A new process draws the same numbers as the program while it imports the user's modules."""
+"""What a new process draws from `random` and numpy while it imports the user's modules."""
 
 import pytest
-from helpers_projects import strict_output_of
+from helpers_projects import run_project, strict_output_of
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 MODULES = {
-    "config": "import numpy as np\nnp.random.seed(1)\nW = np.random.randn()",
-    "reservoir": "import config, random, numpy as np\nW = np.random.randn(), random.gauss()",
-    "between": "import random\nA = random.gauss()\nimport inner\nW = A, random.gauss()",
+    "config": "import numpy as np\nnp.random.seed(1)",
+    "reservoir": "import config, numpy as np\nW = np.random.randn(2)",
     "inner": "import random\nW = random.gauss()",
-    "later": "import random\nA = random.gauss()\nimport inner\nW = A, random.gauss()",
 }
 
-SCRIPT = """
-import importlib, random
-import reservoir, between
-random.random()
-import later, config, inner
 
-def look(names):
-    return [importlib.import_module(name).W for name in names], random.random()
-
-# A worker may import them in another order than the program.
-orders = ["reservoir config between inner", "config reservoir later between"]
-draws = set()
-for names in map(str.split, orders):
-    [(got, drawn)] = parallelz.map(look, [names], context="spawn", progress=False)
-    assert got == look(names)[0], names
-    draws.add(drawn)
-assert len(draws) == 2  # tasks still draw their own numbers
-"""
+def test_a_seed_of_an_import_gives_the_numbers_of_the_program(tmp_path):
+    script = """
+        import numpy as np, reservoir
+        def look(_):
+            return reservoir.W.tolist(), np.random.rand()
+        got = [parallelz.map(look, [0], context="spawn", seed=k)[0] for k in (1, 2)]
+        assert got[0][0] == got[1][0] == look(0)[0]
+        assert got[0][1] != got[1][1]  # tasks still draw their own numbers
+    """
+    strict_output_of(tmp_path, script, **MODULES)
 
 
-def test_modules_have_the_numbers_that_the_program_has_drawn(tmp_path):
-    strict_output_of(tmp_path, SCRIPT, **MODULES)
+def test_a_map_warns_of_the_data_that_workers_have_drawn_anew(tmp_path):
+    study = """
+        import random, types, numpy as np
+        ORDER, W = random.sample(range(99), 9), np.random.rand(3)
+        NET = types.SimpleNamespace(layers=[np.random.rand(3)])
+        NAME, GRID, UNUSED = f"in{random.random()}", np.arange(3), np.random.rand(3)
+        def look(_):
+            return ORDER, W, NET, NAME, GRID
+    """
+    script = "import parallelz, study\nparallelz.map(study.look, [0], context='spawn')"
+    done = run_project(tmp_path, script, study=study)
+    assert "another value of study.NET, study.ORDER, study.W than" in done.stderr
+    assert "Set a seed at the top of that module" in done.stderr
 
 
 def test_a_program_without_modules_and_gpu_libraries_imports_no_code_for_them(tmp_path):
@@ -58,25 +60,25 @@ def test_a_seed_reaches_the_importer_if_only_tasks_import_both(tmp_path):
     script = """
         def look(_):
             import reservoir
-            return reservoir.W[0]
+            return float(reservoir.W[0])
         assert parallelz.map(look, [0], progress=False) == [look(0)]
     """
     strict_output_of(tmp_path, script, **MODULES)
 
 
-def test_each_process_draws_its_own_name_of_a_scratch_file(tmp_path):
+def test_each_process_draws_its_own_names_and_noise(tmp_path):
     script = """
-        import study
-        def look(_):
-            return study.solver.NAME, study.W
-        [(name, weight)] = parallelz.map(look, [0], context="spawn", progress=False)
-        assert name != study.solver.NAME
-        assert weight == study.W  # it comes from another generator
+        import solver
+        [got] = parallelz.map(solver.look, [0], context="spawn", progress=False)
+        assert all(theirs != ours for theirs, ours in zip(got, solver.look(0)))
     """
-    strict_output_of(
-        tmp_path,
-        script,
-        study="import numpy as np, solver\nW = np.random.randn()",
-        solver="import tools\nNAME = tools.unique()",
-        tools="import random\ndef unique(): return f'in{random.getrandbits(60)}'",
-    )
+    solver = """
+        import random, string, numpy as np
+        letters = list(string.ascii_letters)
+        random.shuffle(letters)
+        NAME, DIGITS = "".join(letters[:12]), str(np.random.randint(0, 10, 16))
+        NOISE = np.random.randn(99).tolist()
+        def look(_):
+            return NAME, DIGITS, NOISE.pop(0)
+    """
+    strict_output_of(tmp_path, script, solver=solver)

@@ -65,18 +65,49 @@ assert got == [net.weights(0)], (got, net.weights(0))
 """
 
 NET = """
-import random, torch
+import torch
 layer = torch.nn.Linear(4, 1)
 trained = torch.ones(4, dtype=torch.bfloat16, requires_grad=True)
-order = random.sample(range(99), 3)
 def weights(_):
-    return layer.weight.tolist(), trained.tolist(), order
+    return layer.weight.tolist(), trained.tolist()
 """
 
 
 def test_tasks_have_the_weights_that_torch_has_drawn_or_trained(tmp_path):
     pytest.importorskip("torch")
     strict_output_of(tmp_path, WEIGHTS, net=NET)
+
+
+DRAWING = {
+    "config": "import torch\ntorch.manual_seed(1)\nW = float(torch.rand(1))",
+    "reservoir": "import config, torch\nW = float(torch.rand(1))",
+    "inner": "import torch\nW = float(torch.rand(1))",
+    "between": "import torch\nA = torch.rand(1)\nimport inner\nW = float(A + torch.rand(1))",
+    "later": "import torch\nA = torch.rand(1)\nimport inner\nW = float(A + torch.rand(1))",
+}
+
+ORDERS = """
+import importlib, torch
+import reservoir, between
+torch.rand(1)
+import later, config, inner
+
+def look(names):
+    return [importlib.import_module(name).W for name in names], float(torch.rand(1))
+
+warnings.filterwarnings("ignore", "your program's torch.manual_seed")
+draws = set()
+for order in "reservoir config between inner", "config reservoir later between":
+    [(got, drawn)] = parallelz.map(look, [order.split()], context="spawn", progress=False)
+    assert got == look(order.split())[0], order
+    draws.add(drawn)
+assert len(draws) == 2  # tasks still draw their own numbers
+"""
+
+
+def test_modules_have_the_same_weights_in_any_order_of_imports(tmp_path):
+    pytest.importorskip("torch")
+    strict_output_of(tmp_path, ORDERS, **DRAWING)
 
 
 SEEDS_AND_CACHE = """
