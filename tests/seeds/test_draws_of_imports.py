@@ -27,16 +27,18 @@ def test_a_seed_of_an_import_gives_the_numbers_of_the_program(tmp_path):
 def test_a_map_warns_of_the_data_that_workers_have_drawn_anew(tmp_path):
     study = """
         import random, types, numpy as np
-        ORDER, W = random.sample(range(99), 9), np.random.rand(3)
-        NET = types.SimpleNamespace(layers=[np.random.rand(3)])
+        ORDER, W = {'train': random.sample(range(99), 9)}, np.random.rand(3)
+        NET = types.SimpleNamespace(layer=np.random.rand(3))
         NAME, GRID, UNUSED = f"in{random.random()}", np.arange(3), np.random.rand(3)
+        import pandas as pd
+        TABLE = pd.DataFrame({"x": np.random.rand(3)})
         def look(_):
-            return ORDER, W, NET, NAME, GRID
+            return ORDER, W, NET, NAME, GRID, TABLE
     """
     script = "import parallelz, study\nparallelz.map(study.look, [0], context='spawn')"
     done = run_project(tmp_path, script, study=study)
-    assert "another value of study.NET, study.ORDER, study.W than" in done.stderr
-    assert "Set a seed at the top of that module" in done.stderr
+    assert "another value of study.NET, study.ORDER, study.TABLE, study.W than" in done.stderr
+    assert "set a seed at the top of that module" in done.stderr
 
 
 def test_a_program_without_modules_and_gpu_libraries_imports_no_code_for_them(tmp_path):
