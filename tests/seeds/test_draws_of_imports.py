@@ -75,12 +75,13 @@ def test_each_process_draws_its_own_names_and_noise(tmp_path):
         assert all(theirs != ours for theirs, ours in zip(got, solver.look(0)))
     """
     solver = """
-        import random, string, numpy as np
+        import random, string, types, numpy as np
         letters = list(string.ascii_letters)
         random.shuffle(letters)
         NAME, DIGITS = "".join(letters[:12]), str(np.random.randint(0, 10, 16))
         NOISE = np.random.randn(99).tolist()
+        JOB = types.SimpleNamespace(id=random.random(), errors=[])  # an empty list is no data
         def look(_):
-            return NAME, DIGITS, NOISE.pop(0)
+            return NAME, DIGITS, NOISE.pop(0), JOB
     """
     strict_output_of(tmp_path, script, solver=solver)
