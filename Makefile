@@ -23,7 +23,7 @@ coverage:  ## the branches that TESTS reach in any process, in htmlcov/index.htm
 	coverage report
 docs:  ## the documentation, in docs/_build/index.html; a warning is an error
 	python -m sphinx -W --keep-going -n -q docs docs/_build
-options:  ## copy the declarations of options to docs/configuration.md and `Cluster`
+options:  ## copy the declarations of options to docs/api/options.md and `Cluster`
 	PYTHONPATH=. python docs/write_options.py
 	ruff format -q src/parallelz/cluster/cluster.py
 sim:  ## whole clusters under faults: SEEDS of them, beginning with seed START

@@ -1,7 +1,7 @@
 """Write the texts about options that users read: ``make options``.
 
 Each option is declared once, in a struct (`parallelz.options.option`). This program copies the
-declarations to the tables of configuration.md and to the signature and docstring of `Cluster`,
+declarations to the tables of api/options.md and to the signature and docstring of `Cluster`,
 where editors, type checkers and `help` find them.
 """
 
@@ -19,7 +19,7 @@ from parallelz.launch.config.sections import SECTIONS, sections_of
 from parallelz.options.option import OptionField, options_of
 
 ROOT = Path(__file__).parents[1]
-PAGE = ROOT / "docs" / "configuration.md"
+PAGE = ROOT / "docs" / "api" / "options.md"
 CLUSTER = ROOT / "src" / "parallelz" / "cluster" / "cluster.py"
 
 # The section whose rows another one does not repeat.

@@ -61,7 +61,7 @@ def test_directories_are_entered_but_leave_other_paths_alone(
 
 
 def test_the_manual_lists_each_flag_without_effect() -> None:
-    page = (Path(__file__).parents[2] / "docs" / "coming_from.md").read_text("utf-8")
+    page = (Path(__file__).parents[2] / "docs" / "api" / "options.md").read_text("utf-8")
     tables = [flags._OF_ALL, *flags._BY_COMMAND.values()]
     idle = {name for table in tables for name, flag in table.items() if not flag.today}
     assert [name for name in idle if f"`{name}`" not in page] == []

@@ -30,7 +30,7 @@ SENTENCES = {
     "shares_on_threads": Sentence("threads.md", "Tasks then share your own objects"),
     "shares_one_copy": Sentence("maps_and_calls.md", "may reach later tasks of that map"),
     "meets_earlier_write": Sentence("code_and_modules.md", "change can come back"),
-    "writes_into_module": Sentence("code_and_modules.md", "what tasks leave in a module"),
+    "writes_into_module": Sentence("views.md", "what tasks leave in a module"),
     "has_argument_in_class": Sentence("limits.md", "stored in a class variable"),
     "has_view": Sentence("limits.md", "no longer shares its array's memory"),
     "has_global_in_class": ARRIVES_TWICE,
@@ -38,7 +38,7 @@ SENTENCES = {
     "has_alias_in_module": ARRIVES_TWICE,
     "has_matrix_data_in_module": ARRIVES_TWICE,
     # These are never written.
-    "large_module_data": Sentence("code_and_modules.md", "miss an edit in place"),
+    "large_module_data": Sentence("views.md", "miss an edit in place"),
     "read_only_arrays": READ_ONLY,
 }
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from docs import write_options
 
 from parallelz.launch.config.sections import sections_of
+from parallelz.launch.kubernetes.manifests import TEMPLATE
 
 BATCH = ("Slurm", "PBS", "SGE", "LSF", "HTCondor")
 PAGE = write_options.PAGE.read_text("utf-8")
@@ -21,3 +22,8 @@ def test_the_arguments_of_cluster_are_as_written_by_make_options() -> None:
 
 def test_each_section_is_on_the_page() -> None:
     assert [name for name in sections_of("ipclusterz") if f"`{name}" not in PAGE] == []
+
+
+def test_the_example_of_a_manifest_is_the_default() -> None:
+    example = write_options.ROOT / "examples" / "kubernetes_job.yaml"
+    assert example.read_text("utf-8") == TEMPLATE

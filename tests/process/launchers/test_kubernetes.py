@@ -36,7 +36,7 @@ from parallelz.transport.security import read_connection_file
 
 pytestmark = pytest.mark.service
 
-PAGE = Path(__file__).parents[3] / "docs" / "hosts.md"
+ROLE = Path(__file__).parents[3] / "examples" / "kubernetes_role.yaml"
 FORWARD = Path(__file__).parents[2] / "support" / "fake_port_forward.py"
 IMAGE = "registry.example.org/engines"  # any will do
 
@@ -318,9 +318,7 @@ def test_all_of_a_cluster_can_be_where_nobody_else_reaches_it(tmp_path: Path) ->
 def test_the_documented_role_is_enough(
     kubernetes: Kubernetes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    role = tmp_path / "role.yaml"
-    role.write_text(PAGE.read_text().partition("```yaml\n")[2].partition("```")[0])
-    kubernetes.run("kubectl", "apply", f"--filename={role}")
+    kubernetes.run("kubectl", "apply", f"--filename={ROLE}")
     binding = ("rolebinding", USER, "--role=parallelz", f"--user={USER}")
     kubernetes.run("kubectl", "create", *binding)
     monkeypatch.setenv("KUBECONFIG", str(kubernetes.configuration_of(USER)))
