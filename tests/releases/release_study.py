@@ -1,16 +1,19 @@
 """A study whose results later programs read without this code; see `test_studies.py`.
 
-    python release_study.py [save | larger PYTHON]
+    python release_study.py [save | larger]
 
 It uses the folder ``cache`` and writes ``study.json``, both in the current directory. With
-``save``, it also saves a map. With ``larger``, it only looks up a larger grid.
+``save``, it also saves a map. With ``larger``, it only accepts the cells for a larger grid.
 """
 
+import contextlib
 import dataclasses
 import datetime
 import enum
+import io
 import json
 import platform
+import re
 import sys
 from pathlib import Path, PurePath
 from typing import NamedTuple
@@ -66,9 +69,11 @@ def sweep(**options):
 
 if __name__ == "__main__":
     if sys.argv[1:2] == ["larger"]:
-        platform.python_version = lambda: sys.argv[2]  # the patch release is in each key
         CONFIG["sizes"].append(30)
-        count = len(sweep(compute=False))
+        with contextlib.redirect_stderr(io.StringIO()) as said:
+            assert sweep(compute=False) == []
+        word = re.search(r"accept='(\w+)'", said.getvalue())
+        count = len(sweep(compute=False, accept=word[1])) if word else 0
     else:
         count = len(sweep())
         cells = [{"size": 5, "shift": 1}]

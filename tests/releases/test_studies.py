@@ -57,7 +57,7 @@ def assert_is_readable(directory, python):
 
 @pytest.mark.process
 @pytest.mark.parametrize("study", [None, *STUDIES], ids=lambda k: k.parent.name if k else "now")
-def test_a_study_has_its_items_and_classes_and_keeps_its_cells_in_a_larger_grid(
+def test_a_study_has_its_items_and_classes_and_its_cells_are_accepted_in_a_larger_grid(
     study, tmp_path
 ):
     if study is None:
@@ -66,9 +66,7 @@ def test_a_study_has_its_items_and_classes_and_keeps_its_cells_in_a_larger_grid(
         copy_private_tree(study / "cache", tmp_path / "cache")
         then = json.loads((study / "study.json").read_text())
     assert_is_readable(tmp_path, then["python"])
-    is_same = then["python"].startswith("{}.{}.".format(*sys.version_info))
-    python = then["python"] if is_same else "{}.{}.0".format(*sys.version_info)
-    assert run_study(tmp_path, "larger", python)["count"] == then["count"] * is_same
+    assert run_study(tmp_path, "larger")["count"] == then["count"]
 
 
 @pytest.mark.process

@@ -51,7 +51,7 @@ class _Calls:
         self.limit = limit
 
 
-def check_history(steps, *, is_in_config=False, **workers):  # noqa: C901, PLR0915
+def check_history(steps, **workers):  # noqa: C901
     """Assert that rows equal those of a fresh run, and that no unchanged cell runs twice.
 
     Each step has a grid, an event, and the number of cells that run before an interrupt.
@@ -60,8 +60,6 @@ def check_history(steps, *, is_in_config=False, **workers):  # noqa: C901, PLR09
 
     def run(cells, **options):
         config = {"model": {"scale": scale}}
-        if is_in_config:
-            config["grid"] = dict(sorted(grid.items()))
         f = defined(source, note=calls, CONFIG=config)["simulate"]
         with contextlib.redirect_stderr(io.StringIO()) as said:
             rows = parallelz.sweep(f, cells, seed=1, n=1, progress=False, **workers, **options)
@@ -81,8 +79,6 @@ def check_history(steps, *, is_in_config=False, **workers):  # noqa: C901, PLR09
                 dict(zip(grid, each, strict=True)) for each in itertools.product(*grid.values())
             ]
             wanted = {_name_of(cell) for cell in cells}
-            if is_in_config:  # the config grows before the event, with the earlier code
-                run(grid, cache=cache, compute=False)
             if event == "edit":
                 source, stored = re.sub(r"\(\), \d+,", f"(), {step},", source), set()
             elif event == "setting":
@@ -95,8 +91,6 @@ def check_history(steps, *, is_in_config=False, **workers):  # noqa: C901, PLR09
                 source = re.sub(r"edition \d+", f"edition {step}", source)
                 if stored := {each for each in stored & wanted if each[1] != "a"}:
                     accepted_for([each for each in cells if _name_of(each) in stored])
-            if is_in_config:  # a list of cells would not show that the config has the axes
-                run(grid, cache=cache, compute=False)
             calls.reset(count if event == "interrupt" else -1)
             # An old word stays in the script, except where it would test further cells.
             given = None if event in ("run", "as cells", "interrupt") else word

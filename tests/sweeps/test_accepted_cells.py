@@ -103,13 +103,21 @@ def test_the_test_has_as_many_methods_as_it_can(method_count, count):
     assert grid.unlike_cells([5, 9], 3) == [5, 9]
 
 
-def test_a_grid_grows_in_its_config_unless_the_code_reads_it(run):
-    for read, count in ('CONFIG["scale"]', 2), ('max(CONFIG["grid"]["size"])', 0):
-        small, large = ({"scale": 2, "grid": {"size": k}} for k in ([1, 2], [1, 2, 3]))
-        run(scaled(small, read), small["grid"])
-        assert len(run(scaled(large, read), large["grid"], compute=False)) == count
-        assert "accepted" not in run.said
+@pytest.mark.parametrize("read", ['CONFIG["scale"]', 'max(CONFIG["grid"]["size"])'])
+def test_a_grid_that_grows_in_its_config_keeps_no_cell_unasked(run, read):
+    # The script may have derived the setting of a library from the axis.
+    small, large = ({"scale": 2, "grid": {"size": k}} for k in ([1, 2], [1, 2, 3]))
+    run(scaled(small, read), small["grid"])
+    assert run(scaled(large, read), large["grid"], compute=False) == []
     assert "Since then, CONFIG['grid']['size'] has changed. If" in run.said
+
+
+def test_a_grid_that_is_taken_out_of_its_config_keeps_its_cells(run):
+    for sizes in [1, 2], [1, 2, 3]:
+        config = {"scale": 2, "grid": {"size": sizes}}
+        grid = config.pop("grid")
+        run(scaled(config), grid)
+    assert run.said == "Found 2 of 3 results of trial in the cache\n"
 
 
 @pytest.mark.parametrize(
@@ -207,44 +215,15 @@ def test_a_sweep_advises_its_cache_instead_of_saving():
         parallelz.sweep(trial(1), GRID, save_as="night")
 
 
-@pytest.mark.parametrize(("first", "second", "count"), [(2, 2, 2), (2, 4, 0)])
-def test_an_axis_explains_only_one_changed_entry(run, first, second, count):
-    # The script may have given `burn_in`, which equals `reps` by chance, to a library.
-    run(scaled({"scale": 3, "reps": 2, "burn_in": first}), {"size": range(2)})
-    grown = scaled({"scale": 3, "reps": 4, "burn_in": second})
-    assert len(run(grown, {"size": range(4)}, compute=False)) == count
-
-
-def grown_twice(run):
-    for count in 2, 3, 4:
-        run(f := scaled({"scale": 9, "reps": count}), grid := {"size": range(count)})
-    assert run.said.startswith("Found 3 of 4")
-    return f, grid
-
-
-def test_cleared_results_do_not_return_from_a_smaller_grid(run):
-    f, grid = grown_twice(run)
-    run.cache.clear(run.cache.list()[0])
-    assert run(f, grid, compute=False) == []
-    assert sorted(entry.result_count for entry in run.cache.list()) == [2, 3]
-
-
-def test_a_grid_still_grows_after_smaller_ones_were_cleared(run):
-    grown_twice(run)
-    for entry in run.cache.list()[1:]:
-        run.cache.clear(entry)
-    assert len(run(scaled({"scale": 9, "reps": 5}), {"size": range(5)}, compute=False)) == 4
-
-
-def test_earlier_releases_find_the_origins_of_a_grown_grid(run):
-    grown_twice(run)
-    shelves = [*run.cache.directory.glob("*/trial-*")]
-    origins = [
-        [{log.name.split("-")[1] for log in k.glob(f"{how}-*.log")} for how in ("same", "from")]
-        for k in shelves
-    ]
-    assert sorted(len(same) for same, _ in origins) == [0, 1, 2]
-    assert all(same == accepted for same, accepted in origins)
+def test_cells_that_an_earlier_release_took_from_a_smaller_grid_are_found(run):
+    small, large = (scaled({"scale": 9, "reps": count}) for count in (2, 3))
+    rows = run(small, {"size": range(2)})
+    [log] = run.cache.directory.glob("*/trial-*/*.log")
+    rows += run(large, {"size": [2]})
+    [folder] = {*run.cache.directory.glob("*/trial-*")} - {log.parent}
+    origin = log.parent.name.removeprefix("trial-")
+    (folder / f"same-{origin}-{log.stem}__0a1b2c3d.log").hardlink_to(log)
+    assert run(large, {"size": range(3)}, compute=False) == rows
 
 
 KEY = "k3y+0123456789abcdef"

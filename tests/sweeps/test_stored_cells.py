@@ -262,5 +262,5 @@ def test_rows_equal_those_of_a_fresh_run_and_no_cell_runs_twice(steps):
         st.tuples(_GRIDS, st.sampled_from(_EVENTS), st.integers(0, 5)), min_size=3, max_size=5
     )
 )
-def test_the_same_holds_if_the_grid_stands_in_the_config(steps):
-    check_history(steps, is_in_config=True)
+def test_the_same_holds_on_forks(steps):
+    check_history(steps)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import functools
 import itertools
 import marshal
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from typing import Literal
 
 from parallelz.cache.versions import VERSION_OF, Version, brief_list, differences
@@ -52,22 +52,6 @@ def made_with_text(version: Version) -> str:
     """Return a text such as "Python 3.14.8, numpy 2.4.6, seed 1"."""
     made_with = version.more.get("made_with") or {"Python": python_of(version)}
     return ", ".join(f"{name} {each}" for name, each in made_with.items() if each)
-
-
-def is_same_study(before: Version, now: Version, matches: Sequence[set[str]]) -> bool:
-    """Return whether two versions differ only in axes of their calls that no code reads.
-
-    `matches` has for each present axis the entries that equal it. One axis explains the change
-    of only one of them: another is equal by chance, and may be the setting of a library.
-    """
-    labels = _changed(before, now)
-    changed = {k for label in labels for k in _changes_of_entries(before, now, label)}
-    return (
-        _reads_same(before, now)
-        and before.parts.keys() == now.parts.keys()
-        and all(_kinds_of_changes(before, now, k) == {"axis"} for k in labels)
-        and all(len(changed & each) <= matches.count(each) for each in matches)
-    )
 
 
 def edits_among(versions: Iterable[Version], now: Version) -> Iterator[Version]:

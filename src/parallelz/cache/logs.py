@@ -4,7 +4,7 @@
 
     <stem>.log                               the version's own results
     from-<origin>-<stem>_<size>_<batch>.log  accepted results, which `origin` has computed
-    same-<origin>-<stem>__<batch>.log        those of a version that differs only in its grid
+    same-<origin>-<stem>__<batch>.log        those that release 0.13 took from a smaller grid
     <batch>.pending, <batch>.dropped         while this exists, that batch does not count
 
 An accepted log may be a link to one that the earlier code still appends to. Nobody has accepted
@@ -34,12 +34,10 @@ class Log(NamedTuple):
     nbytes: int
     written_s: float
 
-    def name_in(self, batch: str, how: str) -> str:
-        """Return its name in a version that takes it over. What was accepted stays so."""
-        how = ACCEPTED if self.how == ACCEPTED else how
+    def name_in(self, batch: str) -> str:
+        """Return its name in a version that accepts it."""
         stem = re.sub("[^0-9a-z]", "", self.stem) or "0"
-        size = self.nbytes if how == ACCEPTED else ""
-        return f"{how}-{self.origin.hex()}-{stem}_{size}_{batch}.log"
+        return f"{ACCEPTED}-{self.origin.hex()}-{stem}_{self.nbytes}_{batch}.log"
 
 
 def logs_among(statuses: Mapping[str, os.stat_result], digest: bytes) -> list[Log]:

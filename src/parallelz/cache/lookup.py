@@ -135,7 +135,7 @@ class Lookup:
         self.reasons.shares_data = shares_data
 
     def _describe(self, axes: Sequence[object]) -> Sequence[object]:
-        """Describe a new version. Return `axes` if `_join_study` may have use for them later.
+        """Describe a new version. Return `axes` if `_note_axes` may have use for them later.
 
         A map that finds all its results so saves the time for that.
         """
@@ -149,15 +149,14 @@ class Lookup:
         narrow_keys = functools.partial(self._keys_with, self._rows, {}, is_narrow=True)
         describe(shelf, self.keys, self._streams and self._streams.seed, narrow_keys)
         if shelf.description()["entries"]:
-            self._join_study(axes)
+            self._note_axes(axes)
         return ()
 
-    def _join_study(self, axes: Sequence[object]) -> bool:
-        """Take over this study's results for other grids; return whether there were any."""
-        from parallelz.cache.described import join_study
+    def _note_axes(self, axes: Sequence[object]) -> None:
+        from parallelz.cache.described import note_axes
 
         self._axes = ()
-        return join_study(self._cache, self.name, self.entries.shelf, self.keys, axes)
+        note_axes(self.entries.shelf, self.keys, axes)
 
     def _entries_of(self, keys: CallKeys) -> Entries:
         return Entries(self._cache, self.name, keys, self._object, self.engines.files)
@@ -299,8 +298,8 @@ class Lookup:
             found = _merged(found, self._with_shared_data(entries, keys, entries.locate(keys)))
             if self.entries.compared_for_program is None:
                 self.entries.compared_for_program = entries.compared_for_program
-        if self._axes and str in map(type, found) and self._join_study(self._axes):
-            return self._locate(hashed, outputs)
+        if self._axes and str in map(type, found):
+            self._note_axes(self._axes)
         return found
 
     def _with_shared_data(

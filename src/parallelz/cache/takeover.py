@@ -40,16 +40,14 @@ def logs_to_take(shelf: Shelf, logs: Iterable[Log]) -> list[Log]:
     ]
 
 
-def link_logs(
-    shelf: Shelf, own: Version, earlier: Shelf, logs: Iterable[Log], how: str = ACCEPTED
-) -> None:
+def link_logs(shelf: Shelf, own: Version, earlier: Shelf, logs: Iterable[Log]) -> None:
     """Add whole logs of `earlier` to `shelf`, which belongs to the version `own`."""
     _drop_abandoned(shelf)
     if not (lacking := logs_to_take(shelf, logs)):
         return
     with _batch_in(shelf, own) as batch:
         for log in lacking:
-            old, new = earlier.path / log.name, shelf.path / log.name_in(batch, how)
+            old, new = earlier.path / log.name, shelf.path / log.name_in(batch)
             try:
                 os.link(old, new)
             except OSError:  # AFS and older BeeGFS have no links between folders
@@ -57,9 +55,6 @@ def link_logs(
                     shelf.make_room(log.nbytes, spared=earlier.path)
                     shutil.copyfileobj(source, target)
                 os.utime(new, (log.written_s, log.written_s))
-        if how != ACCEPTED:  # releases up to 0.12 take origins only from accepted logs
-            named = {each.origin for each in lacking if each.how == ACCEPTED}
-            _name_origins(shelf, batch, {k.origin for k in lacking} - named - shelf.origins)
 
 
 def copy_results(
@@ -74,7 +69,7 @@ def copy_results(
     _drop_abandoned(shelf)  # first, because that may have taken the room
     shelf.make_room(nbytes, spared=earlier.path)
     with _batch_in(shelf, own) as batch:
-        path = shelf.path / copy.name_in(batch, ACCEPTED)
+        path = shelf.path / copy.name_in(batch)
         with open(path, "wb", opener=open_fd) as target:
             for log, records in chosen:
                 with open_own(earlier.path / log.name) as source:
@@ -92,7 +87,7 @@ def _name_origins(shelf: Shelf, batch: str, origins: Iterable[bytes]) -> None:
     """Add an empty log for each of these versions, by which their results name classes."""
     for origin in origins:
         empty = Log("", ACCEPTED, origin, "0", 0, 0)
-        (shelf.path / empty.name_in(batch, ACCEPTED)).touch(0o600)
+        (shelf.path / empty.name_in(batch)).touch(0o600)
 
 
 def _records_to_copy(
