@@ -1,6 +1,8 @@
 """A map is refused if workers see its items share a generator, or fill the program's list."""
 
 import builtins
+import copy
+import itertools
 import random
 import subprocess
 import sys
@@ -62,6 +64,54 @@ def test_generators_in_the_same_state_are_not_shared():
     generators = [random.Random(1) for _ in range(12)]
     drawn = parallelz.map(lambda rng: rng.random(), generators, n=2, progress=False)
     assert drawn == [random.Random(1).random()] * 12
+
+
+def test_a_seed_sequence_or_bit_generator_that_all_items_share_is_refused():
+    root, bits = np.random.SeedSequence(1), np.random.PCG64(1)
+
+    def spawned(seed):
+        return np.random.default_rng(seed.spawn(1)[0]).random()
+
+    for function, items, advice in [
+        (lambda _: spawned(root), range(4), r"'root'.*spawn\(count\).*copy\.copy"),
+        (spawned, [root] * 4, "several tasks.*spawn"),
+        (lambda _: np.random.Generator(bits).random(), range(4), r"'bits'.*parallelz\.rng"),
+    ]:
+        with pytest.raises(UnsafeMap, match=advice):
+            parallelz.map(function, items, n=2, progress=False)
+
+
+@pytest.mark.filterwarnings("error::parallelz.CorrectnessWarning")
+def test_seeds_that_are_an_axis_or_are_only_read_are_no_obstacle():
+    root, bits = np.random.SeedSequence(1), np.random.PCG64(1)
+
+    def spawned(seed):
+        return np.random.default_rng(seed.spawn(1)[0]).random()
+
+    def rewound(state):
+        bits.state = state
+        return bits.random_raw()
+
+    # All the evenly spaced items of this grid have the first seed.
+    cells = [*itertools.product(range(4), root.spawn(2), range(10))]
+    assert len({*parallelz.map(lambda cell: spawned(cell[1]), cells, n=2, progress=False)}) == 2
+    for function, items in [
+        (lambda k: (spawned(copy.copy(root)), bits.jumped(k).random_raw()), range(4)),
+        (rewound, [np.random.PCG64(k).state for k in range(4)]),
+    ]:
+        assert parallelz.map(function, items, n=2, progress=False) == [*map(function, items)]
+
+
+@pytest.mark.parametrize("name", ["Sobol", "Halton"])
+def test_a_sequence_of_points_is_refused_unless_tasks_rewind_it(name):
+    points = getattr(pytest.importorskip("scipy.stats.qmc"), name)(2, rng=1)
+
+    def part(k):
+        return points.reset().fast_forward(k + 1).random(1).tolist()
+
+    with pytest.raises(UnsafeMap, match=r"'points'.*before the map"):
+        parallelz.map(lambda _: points.random(1), range(4), n=2, progress=False)
+    assert parallelz.map(part, range(4), n=2, progress=False) == [*map(part, range(4))]
 
 
 def test_coroutines_that_draw_are_refused():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import mmap
+import re
 import sys
 
 from parallelz.system.files import read_at
@@ -49,6 +50,15 @@ def private_memory(nbytes: int, *, in_huge_pages: bool = False) -> mmap.mmap:
         with contextlib.suppress(AttributeError, OSError):  # Python or Linux was built without
             block.madvise(mmap.MADV_HUGEPAGE)
     return block
+
+
+def is_in_shared_mapping(address: int) -> bool:
+    """Return whether other processes see what is written at an address; only Linux tells."""
+    if sys.platform == "linux":
+        with contextlib.suppress(OSError), open("/proc/self/maps", "rb") as maps:
+            spans = re.findall(rb"(?m)^(\w+)-(\w+) rw.s", maps.read())
+            return any(int(start, 16) <= address < int(end, 16) for start, end in spans)
+    return False
 
 
 def is_unchanged(mapping: mmap.mmap) -> bool:
