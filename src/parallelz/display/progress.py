@@ -86,7 +86,7 @@ class Bar:
 
     def __exit__(self, *_: object) -> None:
         self.reason = ""
-        if not self._is_visible():
+        if not self.is_visible():
             return
         if isinstance(self._lines, NotebookLines):
             self.show()
@@ -99,7 +99,7 @@ class Bar:
 
         Setting attributes such as `done` draws nothing, so call this periodically.
         """
-        if not self._is_visible():
+        if not self.is_visible():
             return
         if self._lines is None:
             self._log()
@@ -119,7 +119,8 @@ class Bar:
         if isinstance(self._lines, TerminalLines):
             self._lines.show([])
 
-    def _is_visible(self) -> bool:
+    def is_visible(self) -> bool:
+        """Return whether `show` would draw the bar now."""
         if self.has_failed or time.monotonic() - self._began_s >= LASTING_S:
             self._is_in_loop = False
         return not (self._is_disabled or self._is_in_loop)

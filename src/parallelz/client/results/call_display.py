@@ -249,36 +249,46 @@ class _Progress:
         self._tasks, self._connection = tasks, tasks._connection
         self._bar = Bar(len(tasks), "task", label or tasks._names(), done=tasks.progress)
         self._estimate: Estimate | None = None
+        self._until_end = contextlib.ExitStack()
         self._changed_s = time.monotonic()  # of the last progress or question
         self._questions: list[Request] = []
 
     @contextlib.contextmanager
     def shown(self, states: Counter[str]) -> Iterator[None]:
-        from parallelz.client.results.estimate import Estimate
-
-        tasks = self._tasks
-        with contextlib.ExitStack() as stack:
+        with self._until_end as stack:
             stack.enter_context(self._bar)
-            if len(tasks._places) <= ESTIMATED_COUNT_MAX:
-                self._estimate = Estimate(self._connection, tasks._places, tasks._chunk_lengths)
-                stack.callback(self._estimate.close)
             stack.callback(self._drop_questions)
             stack.callback(partial(self._count, states))
             yield
 
     def update(self, states: Counter[str]) -> None:
+        if self._estimate is None and self._bar.is_visible():
+            self._begin_estimate()
         self._count(states)
-        self._explain()
-        self._bar.show()
+        if self._bar.is_visible():
+            self._explain()
+            self._bar.show()
+
+    def _begin_estimate(self) -> None:
+        """Do this late, because most maps in a loop end before their bar is drawn again."""
+        from parallelz.client.results.estimate import Estimate
+
+        tasks = self._tasks
+        if len(tasks._places) <= ESTIMATED_COUNT_MAX:
+            self._estimate = Estimate(self._connection, tasks._places, tasks._chunk_lengths)
+            self._until_end.callback(self._estimate.close)
 
     def _count(self, states: Counter[str]) -> None:
         bar, done = self._bar, self._tasks.progress
         if done != bar.done:
             bar.done, bar.reason, self._changed_s = done, "", time.monotonic()
             self._drop_questions()
-        bar.setbacks = ", ".join(Summary(0, 0, states, "").setbacks())
+        bar.setbacks = ", ".join(Summary(0, 0, states, "").setbacks()) if states else ""
         bar.has_failed = states[FAILED] > 0
-        bar.left_s = None if self._estimate is None else self._estimate.left_s()
+        if done == len(self._tasks):
+            bar.left_s = 0.0
+        elif self._estimate is not None:
+            bar.left_s = self._estimate.left_s()
 
     def _drop_questions(self) -> None:
         while self._questions:
