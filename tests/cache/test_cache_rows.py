@@ -2,6 +2,7 @@
 
 import datetime
 import functools
+import itertools
 import os
 import sys
 import warnings
@@ -204,11 +205,21 @@ def test_cells_that_never_run_store_nothing(sweep, cache):
 
 
 def test_items_take_no_room_from_results(sweep, cache):
-    source, grid = "def simulate(text): return len(text)", {"text": ["x" * 50_000]}
+    source, grid = (
+        "def simulate(text): return len(text)",
+        {"text": [f"{k:1000}" for k in range(50)]},
+    )
     sweep({"size": [1]})
     for _ in range(2):  # with the result, and with its hit
         sweep(grid, source, cache=Cache(cache.directory, bytes_max=30_000))
-        assert [each.result_count for each in cache.list()] == [1, 1]
+        assert [each.result_count for each in cache.list()] == [50, 1]
+
+
+def test_a_long_value_of_an_axis_is_not_stored_and_its_cells_stay_distinct(sweep, cache):
+    texts = ["a" * 1000, "b" * 1001, "c" * 1001, {"parts": ["d" * 600] * 2}]
+    sweep({"size": [1], "extra": texts})
+    assert [row["extra"] for row in rows_in(cache)] == [texts[0], None, None, None]
+    assert not any(b"b" * 99 in data for data in files_in(cache).values())
 
 
 def test_a_keyword_of_a_partial_is_not_stored(sweep, cache):
@@ -232,6 +243,44 @@ def test_a_map_stores_simple_items(cache, options):
     parallelz.map(callable, kept + others, cache=cache, progress=False, n=1, **options)
     shown = [3, "no/file", (2, None), None, None, None, None]
     assert [row["item"] for row in rows_in(cache)] == kept + shown
+
+
+TOKEN, SAMPLE = "ghp_sesame0123456789abcd", "SRR12345678_tumour_lane2"
+
+
+@pytest.mark.forks
+@pytest.mark.linux(reason="forks")
+@pytest.mark.parametrize("is_lazy", [False, True])
+@pytest.mark.parametrize(
+    ("items", "shown"),
+    [
+        ([(SAMPLE, TOKEN), ("b", TOKEN + "2")], [(SAMPLE, None), ("b", None)]),
+        ([("sesame+/", "a"), ("sesame+/", "b")], [(None, "a"), (None, "b")]),
+        ([("https://a.org/1?sig=sesame", 1), ("why?", 1)], [(None, 1), ("why?", 1)]),
+        (
+            [("iris", k, "sesame") for k in range(3)] + [("digits", 0, "sesame")],
+            [("iris", k, None) for k in range(3)] + [("digits", 0, None)],
+        ),
+    ],
+    ids=["token", "same text", "query", "varies late"],
+)
+def test_a_map_stores_no_token(cache, items, shown, is_lazy):
+    options = {"cache": cache, "progress": False, "n": 1}
+    columns = [*map(iter, zip(*items, strict=True))]
+    list((parallelz.imap if is_lazy else parallelz.map)(lambda *_: 0, *columns, **options))
+    assert not any(b"sesame" in data for data in files_in(cache).values())
+    assert [row["item"] for row in rows_in(cache)] == shown
+
+
+@pytest.mark.forks
+@pytest.mark.linux(reason="forks")
+def test_texts_that_tell_rows_apart_are_stored(cache, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path(SAMPLE).touch()
+    items = [*itertools.product(["iris", "digits"], range(1100))]  # more than one group
+    for added in items, [("alone", SAMPLE)]:
+        parallelz.map(len, added, cache=cache, progress=False, n=1)
+    assert [row["item"] for row in rows_in(cache)] == [*items, ("alone", SAMPLE)]
 
 
 @pytest.mark.process

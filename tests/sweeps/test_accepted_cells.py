@@ -246,7 +246,7 @@ def stored_bytes(run):
 )
 def test_an_item_with_a_secret_is_not_stored(run, monkeypatch, private):
     monkeypatch.setenv("MAP_KEY", KEY)
-    public = "http://127.0.0.1:80/?key=cod&mail=ann@example.org"
+    public = "http://127.0.0.1:80/key=cod/ann@example.org"
     parallelz.map(len, [private, public], cache=run.cache, n=1, progress=False)
     assert b"0123456789" not in stored_bytes(run)
     assert [row["item"] for row in run.cache.rows(run.cache.list()[0])] == [None, public]

@@ -13,7 +13,8 @@ This package needs no cluster. A call takes these steps::
     on_threads/              notices caught errors and side effects, on threads only
     messages                 tells the user what was found, and why not more
 
-`stored_items` keeps the items beside the results, and `stored_rows` makes a table of both.
+`stored_items` keeps the items beside the results, as far as `map_items` allows, and
+`stored_rows` makes a table of both.
 `described` and `configs` write ``more.json``. `edits` decides which results of another version
 may be taken, and `takeover` links or copies its `logs`, all or none.
 

@@ -116,7 +116,9 @@ class Lookup:
             self.keys = self._keys_with(rows, {})
             self.entries = self._entries_of(self.keys)
             self._axes = self._describe(cells.grid.given if cells else sequences)
-            self._items = Items(cells, self.entries.shelf, name, self.keys)
+            self._items = Items(
+                cells, self.entries.shelf, name, self.keys, is_single=_is_single(sequences)
+            )
             self._earlier: list[tuple[CallKeys, Entries]] = []
             for surplus in itertools.islice(self._surplus_of_shelves(), EARLIER_COUNT_MAX):
                 keys = self._keys_with(rows, surplus)
@@ -318,6 +320,11 @@ def calls_of(sequences: Sequence[Iterable[object]], streams: Streams | None) -> 
             rows = [*rows]  # now, because a generator may change the function's variables
     calls: Iterator[Call] = ((PLAIN, args, {}) for args in rows)
     return calls if streams is None else map(streams.seeded, calls, streams.indices)
+
+
+def _is_single(sequences: Sequence[Any]) -> bool:
+    """Return whether these are the inputs of a single call, or of a map with one item."""
+    return not sequences or any(are_in_memory([k]) and len(k) == 1 for k in sequences)
 
 
 def _of_shared_data(keys: Keys) -> Keys:
