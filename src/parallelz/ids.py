@@ -25,7 +25,7 @@ Digest = NewType("Digest", bytes)
 """The hash of a function's definition."""
 
 
-_DIGEST_SIZE = 16
+DIGEST_SIZE = 16
 PROGRAM_LENGTH = 4
 """How many characters the session ids of all clients of a program have in common."""
 
@@ -36,7 +36,7 @@ def digest_of(parts: Iterable[bytes | memoryview]) -> Digest:
     For a function's definition, the parts are its pickle followed by its buffers. Keys of
     stored results are made with it, too.
     """
-    made = hashlib.blake2b(digest_size=_DIGEST_SIZE)
+    made = hashlib.blake2b(digest_size=DIGEST_SIZE)
     for part in parts:
         made.update(part)
     return Digest(made.digest())

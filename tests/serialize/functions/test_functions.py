@@ -31,6 +31,7 @@ from parallelz.serialize import payload
 from parallelz.serialize.by_value import class_states
 from parallelz.serialize.conditions import depend
 from parallelz.serialize.exceptions import describe
+from parallelz.serialize.functions import object_graph
 from parallelz.serialize.functions.cache import DefinitionCache
 from parallelz.serialize.functions.definitions import FunctionTable, Named, named_definition
 from parallelz.serialize.modules.user_modules import is_own
@@ -1134,3 +1135,42 @@ def test_a_large_closure_is_copied_only_for_code_that_changes_it(engine, body, i
     second = engine.table.find(client.cache.definition_of(client.main["f"]).digest).resolve()()
     assert (first is not second) == is_copied
     assert len(first) == len(second)
+
+
+LARGE_TABLE = """
+class Row:
+    factor = 1
+    def __init__(self, number): self.number = number
+table = {k: [k, Row(k)] for k in range(40_000)}
+shift = 0
+def work(k):
+    return table[k][0] + table[k][1].number * table[k][1].factor + shift
+"""
+
+
+@pytest.mark.parametrize(
+    ("edit", "is_pickled_again", "expected"),
+    [
+        ("", False, 3),
+        ("table[1][0] = 10", True, 12),
+        ("table[1][1].number = 20", True, 22),
+        ("table[1] = [5, Row(5)]", True, 11),
+        ("Row.factor = 7", True, 9),
+        ("table = {k: [0, Row(0)] for k in range(40_000)}", True, 1),
+    ],
+)
+def test_a_large_global_is_pickled_again_only_after_its_own_change(
+    monkeypatch, edit, is_pickled_again, expected
+) -> None:
+    client, engine = Client(LARGE_TABLE), Engine()
+    assert engine.take(client, "work")(1) == 2
+    client.run(f"shift = 1\n{edit}")
+    pickled, dump_linked = [], object_graph.dump_linked
+
+    def noting(pickler, file, value, links):
+        pickled.append(id(value))
+        dump_linked(pickler, file, value, links)
+
+    monkeypatch.setattr(object_graph, "dump_linked", noting)
+    assert engine.take(client, "work")(1) == expected
+    assert (id(client.main["table"]) in pickled) == is_pickled_again
