@@ -8,6 +8,7 @@ from types import ModuleType
 import pytest
 
 from parallelz import CorrectnessWarning
+from parallelz.pitfalls.function_walk import FunctionWalk
 from parallelz.pitfalls.linter import check_open_files
 from parallelz.pitfalls.program_objects import check_locks
 
@@ -110,25 +111,27 @@ def function_of(monkeypatch, tmp_path):
 
 @pytest.mark.parametrize("body", QUIET_LINES + EFFECTS)
 def test_locked_lines_get_a_warning_unless_they_only_print_or_read(body, function_of):
-    assert len([*check_locks(function_of(body))]) == (body in EFFECTS)
+    assert len([*check_locks(FunctionWalk(function_of(body)))]) == (body in EFFECTS)
 
 
 @pytest.mark.parametrize(("line", "count"), [("print(k)", 0), ("zipped.writestr(k, '')", 1)])
 def test_a_helper_is_judged_by_its_own_lines(line, count, function_of):
     head = HEAD.replace("def f(k):", f"def say(k): {line}\ndef f(k):")
-    assert len([*check_locks(function_of("with lock: say(k)", head=head))]) == count
+    assert (
+        len([*check_locks(FunctionWalk(function_of("with lock: say(k)", head=head)))]) == count
+    )
 
 
 def test_a_decorated_function_is_found_in_its_source(function_of):
     head = HEAD.replace("def f(k):", "@(lambda function: function)\ndef f(k):")
-    assert [*check_locks(function_of("with lock: save(k)", head=head))]
+    assert [*check_locks(FunctionWalk(function_of("with lock: save(k)", head=head)))]
 
 
 @pytest.mark.parametrize("action", ["always", "error"])
 def test_reading_the_source_repeats_no_warning_of_the_compiler(action, function_of):
     function = function_of(f"with lock: save('\\d', {action!r})")
     with warnings.catch_warnings(record=True, action=action) as caught:
-        assert [*check_locks(function)]
+        assert [*check_locks(FunctionWalk(function))]
     assert not caught
 
 
@@ -145,4 +148,4 @@ def test_the_warning_says_how_to_silence_it(function_of):
 @pytest.mark.parametrize("body", HARMLESS + SHARED)
 def test_without_source_only_limits_and_counts_get_a_warning(body, function_of):
     function = function_of(body, has_source=False)
-    assert len([*check_locks(function)]) == (body in SHARED)
+    assert len([*check_locks(FunctionWalk(function))]) == (body in SHARED)

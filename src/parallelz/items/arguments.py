@@ -6,9 +6,11 @@ import contextlib
 import inspect
 import itertools
 import operator
+import re
 from annotationlib import Format
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
+from types import BuiltinFunctionType, FunctionType, MethodType
 from typing import Any
 
 from parallelz.errors import CannotCache
@@ -72,9 +74,10 @@ def check_keywords(function: Any, filled_count: int, keywords: Mapping[str, obje
         How many positional arguments the map passes.
     """
     given = [name for name, value in keywords.items() if value is not None]
+    if not given or _lacks_parameters(function, given):
+        return
     try:
-        read = partial(inspect.signature, annotation_format=Format.FORWARDREF)
-        parameters = read(function).parameters if given else {}
+        parameters = inspect.signature(function, annotation_format=Format.FORWARDREF).parameters
     except TypeError, ValueError:  # many built-in functions have no signature
         return
     for place, (name, parameter) in enumerate(parameters.items()):
@@ -89,6 +92,18 @@ def check_keywords(function: Any, filled_count: int, keywords: Mapping[str, obje
             if name == "compute":  # False would return too few results, without running any
                 raise TypeError(text)
             warn_user(text, UsageWarning)
+
+
+def _lacks_parameters(function: Any, names: list[str]) -> bool:  # noqa: ANN401 - any callable
+    """Return True if a callable surely has none of these; quicker than `inspect.signature`."""
+    if type(function) is partial and not vars(function):
+        return _lacks_parameters(function.func, names)
+    if type(function) is MethodType:
+        return _lacks_parameters(function.__func__, names)
+    if type(function) is BuiltinFunctionType:
+        return {*re.findall(r"\w+", function.__text_signature__ or "")}.isdisjoint(names)
+    is_plain = type(function) is FunctionType and not vars(function)  # such as `__wrapped__`
+    return is_plain and {*function.__code__.co_varnames}.isdisjoint(names)
 
 
 def refuse_cache(cache: object, what: str) -> None:

@@ -12,6 +12,12 @@ from pathlib import Path
 
 def kernel_id() -> str:
     """Return an id that is equal for processes that can see each other's pids."""
+    return _kernel_id_of(os.getpid())
+
+
+@functools.cache
+def _kernel_id_of(_pid: int) -> str:
+    """Read the id once in each process; a fork may be in another namespace."""
     parts: list[str] = []
     if sys.platform == "linux":
         with contextlib.suppress(OSError):

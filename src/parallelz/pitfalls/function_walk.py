@@ -1,0 +1,39 @@
+"""What a map's function refers to, searched once for all checks before its tasks start."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import cached_property
+
+from parallelz.pitfalls.variable_uses import Use, uses_by
+from parallelz.serialize.by_value.walk import ATOMS
+from parallelz.serialize.module_state.reached import Reached
+from parallelz.serialize.reducers.arrays import array_type, number_types
+
+
+class FunctionWalk:
+    """The code and data of a function. It misses later changes, so it serves only one map."""
+
+    def __init__(self, function: object) -> None:
+        self.function = function
+
+    @cached_property
+    def reached(self) -> Reached:
+        return Reached([self.function])
+
+    @cached_property
+    def uses(self) -> list[Use]:
+        return uses_by(self.function)
+
+    def reached_with(self, arguments: Iterable[object]) -> Reached:
+        """Also search some arguments, apart from numbers and arrays, which lead nowhere."""
+        leading = [*filter(_may_lead_on, arguments)]
+        return Reached([self.function, *leading]) if leading else self.reached
+
+
+def _may_lead_on(value: object) -> bool:
+    kind = type(value)
+    if kind in ATOMS:
+        return False
+    array = array_type()
+    return array is None or not (kind is array or kind in number_types())
