@@ -5,6 +5,7 @@ import functools
 import itertools
 import os
 import sys
+import time
 import warnings
 import zoneinfo
 from pathlib import Path
@@ -16,6 +17,7 @@ from helpers_web_service import defined
 import parallelz
 from parallelz import Cache, CorrectnessWarning
 from parallelz.cache import stored_items
+from parallelz.cache.log_files import AUXILIARY
 from parallelz.cache.shelf import CELLS, Shelf
 
 SOURCE = """
@@ -93,10 +95,102 @@ def test_a_field_that_repeats_its_axis_gets_no_column(sweep, cache):
     assert rows_in(cache) == rows == [{"path": "a", "n": 1}]
 
 
-def test_a_failed_cell_has_no_row(sweep, cache):
+def test_a_failed_cell_has_no_row_but_a_warning(sweep, cache):
     with pytest.warns(CorrectnessWarning, match="1 of 2 cells failed"):
         sweep({"size": [0, 1]}, return_exceptions=True)
-    assert [row["size"] for row in rows_in(cache)] == [1]
+    rows, warning = rows_and_warning(cache)
+    assert ([row["size"] for row in rows], "lack 1 cell," in warning) == ([1], True)
+
+
+def test_a_cut_log_gets_a_warning_and_a_deleted_one_an_error(sweep, cache):
+    sweep({"size": range(1, 31)})
+    [entry], [log] = cache.list(), cache.directory.rglob("*.log")
+    os.truncate(log, log.stat().st_size * 2 // 3)
+    rows, warning = rows_and_warning(cache)
+    assert f"lack {30 - len(rows)} cells" in warning
+    log.unlink()
+    with pytest.raises(LookupError, match="may have been deleted"):
+        cache.rows(entry)
+
+
+@pytest.mark.parametrize("name", ["'data.txt'", "'dat' + chr(97) + '.txt'"])
+def test_rows_from_two_states_of_a_file_get_a_warning(
+    sweep, cache, tmp_path, monkeypatch, name
+):
+    monkeypatch.chdir(tmp_path)
+    source = (
+        "from pathlib import Path\ndef simulate(size):\n"
+        "    with open('log.txt', 'a') as log: log.write('+')\n"
+        "    Path('out', str(size)).write_text(str(size))\n"
+        f"    return size * int(Path({name}).read_text())"
+    )
+    os.mkdir("out")
+    for sizes in [1, 2], [3]:  # the same content is the same state
+        Path("data.txt").write_text("1")
+        sweep({"size": sizes}, source, n=1)
+    assert [row["result"] for row in rows_in(cache)] == [1, 2, 3]
+    Path("data.txt").write_text("100")
+    sweep({"size": [1]}, source)
+    assert "before and after a change of data.txt" in rows_and_warning(cache)[1]
+    sweep({"size": [2, 3]}, source, n=1)
+    assert [row["result"] for row in rows_in(cache)] == [100, 200, 300]
+
+
+def test_an_entry_names_the_plain_constants_of_a_partial(sweep, cache):
+    constants = {
+        "rate": np.float64(0.5),
+        "data": Path("a"),
+        "pwd": "sesame",
+        "note": "a b",
+        "w": [1],
+    }
+    source = "def simulate(dataset, size, **more): return size"
+    sweep({"size": [1]}, source, lambda f: functools.partial(f, "iris", **constants))
+    assert cache.list()[0].made_with.endswith(", dataset = 'iris', rate = 0.5, data = 'a'")
+    ask = functools.partial(defined(source)["simulate"], "sesame", most=5)
+    parallelz.map(ask, [1], cache=cache, context="threads", progress=False)
+    assert cache.list()[0].made_with.endswith(", most = 5")
+    assert not any(b"sesame" in data for data in files_in(cache).values())
+
+
+@pytest.mark.parametrize(
+    ("run", "options"),
+    [
+        (parallelz.sweep, {"context": "threads"}),
+        pytest.param(parallelz.map, {}, marks=pytest.mark.process),
+        pytest.param(parallelz.imap, {"seed": 1}, marks=pytest.mark.process),
+        pytest.param(parallelz.map, {"retries": 1}, marks=pytest.mark.process),
+    ],
+    ids=["threads", "forks", "lazy", "cluster"],
+)
+def test_rows_have_the_time_of_each_task(cache, tmp_path, run, options):
+    (data := tmp_path / "data").touch()
+
+    def wait(pause):
+        time.sleep(pause)
+        return data.read_text() if pause == 0.1 else ""
+
+    pauses = [0.2, 0, 0.1, 0.001]
+    began_s = time.monotonic()
+    items = {"pause": pauses} if run is parallelz.sweep else pauses
+    list(run(wait, items, cache=cache, n=1, progress=False, **options))
+    whole_s = time.monotonic() - began_s
+    seconds = [row["seconds"] for row in cache.rows(cache.list()[0], seconds=True)]
+    assert all(took_s >= 0.99 * pause for took_s, pause in zip(seconds, pauses, strict=True))
+    assert sum(seconds) < whole_s
+    assert "seconds" not in rows_in(cache)[0]
+
+
+def test_a_result_without_a_time_has_none_and_a_taken_column_stays(sweep, cache):
+    sweep({"seconds": [1, 2]}, "def simulate(seconds): return 0", n=1)
+    [folder] = cache._root.glob("*-*")
+    shelf = Shelf(folder, cache.bytes_max)
+    first = next(each for each in shelf.records() if not each[0].endswith(AUXILIARY))
+    os.utime(next(folder.glob("*.log")), (1, 1))
+    shelf.add([first], "simulate", {})  # as an earlier release would
+    with pytest.warns(parallelz.UsageWarning, match="'seconds' is taken"):
+        rows = cache.rows(cache.list()[0], seconds=True)
+    assert [(k["seconds"], k["task_seconds"] is None) for k in rows] == [(1, True), (2, False)]
 
 
 def test_results_without_items_get_a_warning_and_a_dry_run_adds_them(sweep, cache, monkeypatch):

@@ -7,6 +7,7 @@ import itertools
 import os
 import re
 import tempfile
+import warnings
 from pathlib import Path
 
 from helpers_web_service import defined
@@ -107,7 +108,9 @@ def check_history(steps, **workers):  # noqa: C901
             kept = [row for row in fresh if _name_of(row) in stored]
             assert run(grid, cache=cache, compute=False)[0] == kept
             if kept:
-                table = parallelz.Cache(cache).rows(parallelz.Cache(cache).list()[0])
+                with warnings.catch_warnings():
+                    warnings.filterwarnings("ignore", "the rows lack")  # after an interrupt
+                    table = parallelz.Cache(cache).rows(parallelz.Cache(cache).list()[0])
                 assert {*map(_name_of, table)} == stored
                 assert all(row in table for row in kept)
 

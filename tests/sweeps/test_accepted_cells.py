@@ -84,6 +84,26 @@ def test_cells_that_the_earlier_code_adds_later_are_not_accepted(run):
     assert len(run(trial(2), GRID, compute=False)) == 8
 
 
+def test_accepted_cells_keep_their_times(run):
+    run(trial(1), GRID)
+    before = run.cache.rows(run.cache.list()[0], seconds=True)
+    run(trial(2), OTHERS, accept=run.words(trial(2), OTHERS)[0], compute=False)
+    [entry] = (each for each in run.cache.list() if each.accepted_count)
+    assert run.cache.rows(entry, seconds=True) == [k for k in before if k["method"] != "gee"]
+
+
+def test_a_changed_argument_is_named(run):
+    f = defined("def trial(config, data, size, shift=0):\n    return size")["trial"]
+    run(partial(f, {"a": 1}, [1], shift=1), {"size": [1]})
+    for changed, text in [
+        (partial(f, {"a": 1}, [2], shift=1), "the argument data has changed"),
+        (partial(f, {"a": 1}, [1], shift=2), "the argument shift has changed"),
+        (partial(f, {"a": 2}, [1], shift=1), "argument 1['a'] has changed"),
+    ]:
+        run(changed, {"size": [1]}, compute=False)
+        assert run.said == f"Found 0 of 1 results of trial in the cache: {text}\n"
+
+
 def test_a_word_for_other_cells_is_refused_even_without_a_test(run):
     run(trial(1), OTHERS)
     [word] = run.words(trial(2), OTHERS)

@@ -14,7 +14,7 @@ This package needs no cluster. A call takes these steps::
     messages                 tells the user what was found, and why not more
 
 `stored_items` keeps the items beside the results, as far as `map_items` allows, and
-`stored_rows` makes a table of both.
+`task_times` how long they took. `stored_rows` makes a table of all three.
 `described` and `configs` write ``more.json``. `edits` decides which results of another version
 may be taken, and `takeover` links or copies its `logs`, all or none.
 

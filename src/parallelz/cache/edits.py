@@ -12,7 +12,14 @@ import marshal
 from collections.abc import Iterable, Iterator
 from typing import Literal
 
-from parallelz.cache.versions import VERSION_OF, Version, brief_list, differences
+from parallelz.cache.versions import (
+    ARGUMENTS,
+    BOUND,
+    VERSION_OF,
+    Version,
+    brief_list,
+    differences,
+)
 from parallelz.ids import digest_of
 
 WORD_LENGTH = 10
@@ -106,7 +113,9 @@ def edit_text(before: Version, now: Version) -> str:
     changed = _changed(before, now)
     changed.sort(key=lambda label: label.startswith(VERSION_OF))
     unshared = [k for k in now.parts if k not in before.parts]
-    unshared += (k for k in before.parts if k not in now.parts)
+    is_edited = any(label.startswith(_CODE) for label in changed)  # which explains such losses
+    lost = (k for k in before.parts if k not in now.parts)
+    unshared += (k for k in lost if not (is_edited and k.startswith(_USED_BY_CODE)))
     if is_other_python := _is_other_python(before, now):
         changed = [k for k in changed if k != _PYTHON and not k.startswith(_CODE)]
         unshared = [k for k in unshared if not k.startswith(_USED_BY_CODE)]
@@ -127,17 +136,24 @@ def _texts_of(before: Version, now: Version, label: str) -> list[str]:
         )
         if old and new and old != new:
             return [f"{name} is {new}, not {old}"]
+    texts = _texts_of_entries(before, now, label)
+    if label == BOUND and (arguments := _texts_of_entries(before, now, ARGUMENTS)):
+        texts = [*arguments, *(each for each in texts if not each.startswith(BOUND))]
+    return texts or [f"{label} has changed"]
+
+
+def _texts_of_entries(before: Version, now: Version, label: str) -> list[str]:
     changes, texts = _changes_of_entries(before, now, label), []
     if "gone" not in changes.values() and changes.keys() <= now.names.keys():
         for entry_id, change in changes.items():
             config, path = now.names[entry_id]
-            is_new = change == "new"
-            texts.append(
-                f"{config} has the new entry {path}"
-                if is_new
-                else f"{config}{path} has changed"
-            )
-    return texts or [f"{label} has changed"]
+            if change != "new":
+                texts.append(f"{config}{path} has changed")
+            else:
+                texts.append(
+                    f"{config} has the new entry {path}" if path else f"{config} is new"
+                )
+    return texts
 
 
 def _changed(before: Version, now: Version) -> list[str]:

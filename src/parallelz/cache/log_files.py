@@ -49,12 +49,13 @@ class Location(NamedTuple):
 
 
 def records_in(
-    file: BufferedReader, name: str, offset: int, size: int
+    file: BufferedReader, name: str, offset: int, size: int, *, skipped: bytes | tuple[()] = ()
 ) -> Iterator[tuple[bytes, Location]]:
     """Yield the key and location of each record in a log file, from `offset` to `size`.
 
     At each yield, the file is positioned at the record's content. `name` is the file name to
-    put into the locations. Records with a damaged header are skipped.
+    put into the locations. Records with a damaged header are skipped, and so are those whose
+    keys end with `skipped`.
     """
     file.seek(offset)
     while len(header := file.read(_HEADER.size)) == _HEADER.size:
@@ -65,7 +66,9 @@ def records_in(
         start = offset + _HEADER.size
         if start + nbytes > size:
             return  # its writer is still at work, or was killed
-        yield key, Location(name, start, frame_count, nbytes, checksum)
+        if not key.endswith(skipped):
+            # This saves the time of a constructor in Python.
+            yield key, tuple.__new__(Location, (name, start, frame_count, nbytes, checksum))
         offset = file.seek(start + nbytes)
 
 

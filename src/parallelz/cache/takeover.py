@@ -16,15 +16,18 @@ from parallelz.cache.log_files import (
     AUXILIARY,
     HEADER_BYTES,
     Location,
+    Stored,
     open_own,
     pieces_of,
     read_body,
     records_in,
 )
 from parallelz.cache.logs import ACCEPTED, DROPPED, PENDING, Log
-from parallelz.cache.shelf import NOTES, Shelf, auxiliary_key
+from parallelz.cache.shelf import CELLS, NOTES, Shelf, auxiliary_key
+from parallelz.cache.task_times import TIMES, record_of_times, times_in
 from parallelz.cache.versions import Version
 from parallelz.ids import digest_of
+from parallelz.protocol.buffers import Frame
 from parallelz.system.files import open_fd, remove, rename
 
 ABANDONED_S = 600.0  # after so long without progress, a takeover counts as killed
@@ -76,11 +79,20 @@ def copy_results(
                     for key, location in records:
                         source.seek(location.offset)
                         if body := read_body(source, location):
-                            target.writelines(pieces_of(key, *body))
+                            target.writelines(_pieces_of_copy(key, body, keys))
         os.utime(path, (written_s, written_s))  # which decides between two accepted results
         if any(each.stem == stem for each in shelf.present_logs()):
             remove(path)  # another program has made the same copy meanwhile
         _name_origins(shelf, batch, earlier.origins - shelf.origins - {earlier.digest})
+
+
+def _pieces_of_copy(key: bytes, body: Stored, keys: Mapping[bytes, bytes]) -> list[Frame]:
+    if key.endswith(TIMES):
+        times = {keys[k]: each for k, each in times_in(body[0]).items() if k in keys}
+        if not times:
+            return []
+        key, body = record_of_times([*times], [*times.values()])
+    return pieces_of(key, *body)
 
 
 def _name_origins(shelf: Shelf, batch: str, origins: Iterable[bytes]) -> None:
@@ -96,12 +108,13 @@ def _records_to_copy(
     """Return for each log the new keys and the locations of the records to copy.
 
     These are the results with `keys`, and all auxiliary records that belong to no other result.
+    Items are left out, because the next lookup stores those of the accepted results.
     """
     found, new_keys = [], dict[bytes, bytes | None]()
     for log in earlier.logs:
         records = []
         with open_own(earlier.path / log.name) as file:
-            for key, location in records_in(file, log.name, 0, log.nbytes):
+            for key, location in records_in(file, log.name, 0, log.nbytes, skipped=CELLS):
                 records.append((key, location))
                 if key.endswith(AUXILIARY):
                     continue
