@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Literal
 
 from parallelz.display.display_data import KINDS, WIDGET_VIEW, show_data
-from parallelz.ipython_shell import is_notebook, is_old_ipykernel, running_shell
+from parallelz.ipython_shell import is_notebook, running_shell
 from parallelz.system.output import streams
 from parallelz.system.output.safe_writes import write_safely
 from parallelz.system.output.terminal_lines import as_shown
@@ -50,9 +50,7 @@ def show_bundle(bundle: dict[str, object], heading: str) -> object:
     if isinstance(view, dict) and is_notebook():
         from parallelz.display.widgets import is_open  # only notebooks need it
 
-        if is_old_ipykernel():
-            bundle = {"text/plain": str(bundle.get("text/plain", ""))}
-        elif not is_open(str(view.get("model_id"))):
+        if not is_open(str(view.get("model_id"))):
             return None  # its task has closed it
     return show_data(bundle, heading)
 

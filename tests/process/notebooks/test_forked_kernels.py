@@ -1,7 +1,5 @@
 """Maps whose workers are forks of a real kernel."""
 
-from importlib.metadata import version
-
 import psutil
 import pytest
 from helpers_kernel import TIMEOUT_S, running_kernel
@@ -106,12 +104,9 @@ def test_tasks_create_and_read_widgets_but_cannot_change_those_of_the_notebook(k
     pytest.importorskip("ipywidgets")
     kernel.run("import ipywidgets\nslider = ipywidgets.IntSlider(3)")
     shown = kernel.run("forked(lambda k: display(ipywidgets.IntText(slider.value)), [0]);")
-    if version("ipykernel").startswith("6.17."):
-        assert shown.text == "IntText(value=3)\n"
-    else:
-        [display] = shown.displays
-        assert (shown.text, display["text/plain"]) == ("", "IntText(value=3)")
-        assert display[WIDGET]["model_id"] in shown.widget_ids
+    [display] = shown.displays
+    assert (shown.text, display["text/plain"]) == ("", "IntText(value=3)")
+    assert display[WIDGET]["model_id"] in shown.widget_ids
 
     shown = kernel.run(
         "forked(lambda k: setattr(slider, 'value', k), [5])\nprint(slider.value)"
