@@ -54,6 +54,7 @@ REFUSED_BY_THREADS = {
 """The advice that the error gives for each."""
 
 ROWS = {}
+OF_IMAP = {("ordered",), ("max_outstanding",)}
 
 
 def row(*options):
@@ -201,6 +202,18 @@ def as_they_finish(run, tmp_path, **_):
         assert next(results) == "gate"
 
 
+@row("max_outstanding")
+def read_ahead(run, **_):
+    if run.method == "map":
+        with pytest.raises(TypeError, match=r"Only parallelz\.imap"):
+            run(abs, [1], max_outstanding=1)
+        return
+    items = iter(range(9))
+    with parallelz.imap(abs, items, max_outstanding=1, **run.options) as results:
+        assert next(results) == 0
+        assert next(items) == 1
+
+
 @row("context")
 def new_processes(run, monkeypatch, **_):
     monkeypatch.setattr(sys, "is_inherited", True, raising=False)
@@ -250,7 +263,14 @@ def test_each_option_has_a_row_and_a_type():
     }
     options = named | {*flags_of(LoadBalancedView)} - map_call._NOT_FOR_ONE_CALL
     assert options == {name for names in ROWS for name in names}
-    in_overloads = {"return_exceptions", "check", "compute", "accept", "ordered"}
+    in_overloads = {
+        "return_exceptions",
+        "check",
+        "compute",
+        "accept",
+        "ordered",
+        "max_outstanding",
+    }
     assert options == map_call.Options.__optional_keys__ | in_overloads
 
 
@@ -259,7 +279,7 @@ def cases():
     for kind in KINDS:
         name, marks = (kind, ()) if isinstance(kind, str) else (kind.values[0], kind.marks)
         for options, probe in ROWS.items():
-            has_imap = name in ("bare forks", "using", "threads") or options == ("ordered",)
+            has_imap = name in ("bare forks", "using", "threads") or options in OF_IMAP
             for method in ("map", "imap") if has_imap else ("map",):
                 label = f"{options[0]}-{name.replace(' ', '_')}-{method}"
                 yield pytest.param(probe, name, method, marks=marks, id=label)
