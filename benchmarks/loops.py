@@ -110,6 +110,11 @@ with multiprocessing.get_context("fork").Pool(2) as pool:
 import parallelz
 result = main(lambda f, items: parallelz.map(f, items, n=2, progress=False))
 """,
+    "using": """
+import parallelz
+with parallelz.using(n=2):
+    result = main(lambda f, items: parallelz.map(f, items, progress=False))
+""",
 }
 _TIMED = """
 import json, time
@@ -126,7 +131,7 @@ def measure(job: str, system: str) -> tuple[float, float]:
     """Run a job in a new program; return its seconds and its result."""
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "script.py").write_text(JOBS[job] + _TIMED.format(SYSTEMS[system]))
-        env = environment(is_parallelz=system == "map") | {"IPYTHONDIR": folder}
+        env = environment(is_parallelz=system in ("map", "using")) | {"IPYTHONDIR": folder}
         printed = subprocess.check_output([sys.executable, "script.py"], cwd=folder, env=env)
     time_s, result = json.loads(printed)
     return time_s, result

@@ -29,7 +29,7 @@ RECEIVING_SHARE_MIN = 0.8
 _topics: set[str] = set()
 
 
-def _say_once(topic: str, text: str) -> None:
+def say_once(topic: str, text: str) -> None:
     if topic not in _topics:
         _topics.add(topic)
         write_safely("stderr", f"{text}\n")
@@ -78,7 +78,7 @@ def suggest_chunks(function_name: str, item_count: int, worker_count: int) -> No
     """Tell the user that the tasks of this map are too short."""
     # Each worker should still get ten tasks or more, so that all finish at about the same time.
     chunksize = 1000 if item_count >= 10_000 * worker_count else 100
-    _say_once(
+    say_once(
         "short tasks",
         f"The calls of {function_name} are so short that this map spends most of its time on"
         f" handling them one by one. Pass chunksize={chunksize}, or use a plain loop.",
@@ -139,7 +139,7 @@ class Receiving:
             self.spent_s += now_s - began_s
         total_s = now_s - self._began_s
         if self.spent_s > max(SLOW_S, RECEIVING_SHARE_MIN * total_s):
-            _say_once(
+            say_once(
                 "receiving",
                 f"Your program spends {100 * self.spent_s / total_s:.0f} % of this map's time"
                 f" on receiving what {self._function_name} returns or logs, so more workers"
