@@ -8,13 +8,14 @@ import sys
 import textwrap
 import time
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache
 from typing import Any, Self
 
 from parallelz.display.debugger_time import last_closed_s
 from parallelz.display.live_lines import NotebookLines, TerminalLines, live_lines
 from parallelz.ipython_shell import running_shell
+from parallelz.safe_strings import arguments_text
 from parallelz.system.output import streams
 from parallelz.system.output.safe_writes import write_safely
 from parallelz.system.python.signal_delay import signal_delay
@@ -31,7 +32,13 @@ LINE_PERIOD_S = 5.0
 SHOW_PERIOD_S = 0.1
 
 LASTING_S = 2.0
-"""In a loop of maps, a bar appears only after this time."""
+"""In a loop of maps, a bar appears only after this time. So old must an item be to be named."""
+
+FindOldest = Callable[[], tuple[range, Sequence[object], float] | None]
+"""If few tasks are left, returns the one that has run longest.
+
+That is its items, any arguments of the first, and its start by `time.monotonic`.
+"""
 
 recent_bars: deque[tuple[str, int]] = deque(maxlen=3)
 """The label of each, and the number of its notebook cell."""
@@ -63,6 +70,8 @@ class Bar:
         A phrase such as ``"2 failures"``.
     reason
         Why the bar stands still.
+    find_oldest
+        It is called for each drawing, once the bar has lasted.
     """
 
     def __init__(self, total: int, unit: str, label: str = "", *, done: int = 0) -> None:
@@ -70,11 +79,15 @@ class Bar:
         self.left_s: float | None = None
         self.setbacks = self.reason = ""
         self.has_failed = False
+        self.find_oldest: FindOldest | None = None
+        self._note = ""  # below the bar
+        self._waited_s = 0.0  # for the oldest task, or else for any progress
         self._total, self._unit, self._label = total, unit, label
         self._lines = live_lines()
         self._began_s, self._logged_s = time.monotonic(), -math.inf
         self._initial_s = self._began_s  # the rate is measured from then on
-        self._logged = (-1, False)  # the count, and whether there was a reason
+        self._changed = done, self._began_s  # the latest count, and when it was first drawn
+        self._logged = (-1, False)  # the count, and whether there was a note
         self._is_disabled = os.environ.get("TQDM_DISABLE", "").lower() not in ("", "0", "false")
         this = label, getattr(running_shell(), "execution_count", 0)
         self._is_in_loop = bool(label) and recent_bars.count(this) == recent_bars.maxlen
@@ -85,7 +98,7 @@ class Bar:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.reason = ""
+        self.reason, self.find_oldest = "", None
         if not self.is_visible():
             return
         if isinstance(self._lines, NotebookLines):
@@ -101,13 +114,33 @@ class Bar:
         """
         if not self.is_visible():
             return
+        self._look()
         if self._lines is None:
             self._log()
         elif isinstance(self._lines, NotebookLines):
-            self._lines.replace(f"{self._text()}\n{self.reason}".rstrip(), self._html())
+            self._lines.replace(f"{self._text()}\n{self._note}".rstrip(), self._html())
         else:
-            reason = textwrap.wrap(self.reason, max(_width(), 1))
+            reason = textwrap.wrap(self._note, max(_width(), 1))
             self._lines.show([self._text(), *reason])
+
+    def _look(self) -> None:
+        """Find out how long the bar has been waiting, and for what."""
+        now_s = time.monotonic()
+        if self.done != self._changed[0]:
+            self._changed = self.done, now_s
+        self._note, self._waited_s = self.reason, now_s - self._changed[1]
+        if self.reason or self.find_oldest is None or now_s - self._began_s < LASTING_S:
+            return
+        if (oldest := self.find_oldest()) is None or now_s - oldest[2] < LASTING_S:
+            return
+        items, arguments, began_s = oldest
+        self._waited_s = now_s - began_s
+        which = f"the chunk of items {items[0]} to {items[-1]}"
+        if len(items) == 1:
+            which = f"item {items[0]}" + (
+                f" ({arguments_text(arguments)})" if arguments else ""
+            )
+        self._note = f"{which} has run for {_tqdm().format_interval(self._waited_s)}"
 
     def skip(self, count: int) -> None:
         """Count items that took no work, and so do not count for the rate."""
@@ -130,11 +163,11 @@ class Bar:
 
         The lines come less often as time passes, so that the log stays short.
         """
-        now_s, state = time.monotonic(), (self.done, bool(self.reason))
+        now_s, state = time.monotonic(), (self.done, bool(self._note))
         period_s = max(LINE_PERIOD_S, (now_s - self._began_s) / 20)
         if state != self._logged and now_s - self._logged_s >= period_s:
             self._logged_s, self._logged = now_s, state
-            write_safely("stderr", f"{self._text()}\n{self.reason}".rstrip() + "\n")
+            write_safely("stderr", f"{self._text()}\n{self._note}".rstrip() + "\n")
 
     def _rate(self) -> float | None:
         """Return how many items finish per second; None if none has since measuring began.
@@ -158,6 +191,10 @@ class Bar:
         left_s = None if is_debugged else self.left_s
         if left_s is None and rate and self._total:
             left_s = (self._total - self.done) / rate
+            if self.done < self._total and self._waited_s >= max(left_s, 1):
+                left_s = None  # the last items are not like the others
+        if left_s is not None and self.done < self._total and elapsed_s >= 1:
+            left_s = max(left_s, 1)  # 00:00 would say that it has ended
         left = "?" if left_s is None else tqdm.format_interval(left_s)
         if rate is None:  # tqdm would show "?task/s", also when the cache had all results
             form = form.replace(", {rate_fmt}", "")
@@ -211,7 +248,7 @@ class Bar:
             total=max(self._total, self.done),
             style="accent-color:#d32f2f" if self.has_failed else "",
             figures=html.escape(self._text(FIGURES_FORMAT)),
-            reason=html.escape(self.reason),
+            reason=html.escape(self._note),
         )
 
 

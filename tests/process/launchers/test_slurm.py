@@ -555,3 +555,22 @@ def test_the_mpi_template_of_the_manual_gives_ranks(
     with slurm_cluster(tmp_path, 2, template=job_template("hosts.md", "MPI")) as rc:
         assert rc[:].apply_async(total, 1).get(TIMEOUT_S) == [2, 2]
         assert rc[:]["mpi_rank"] == [0, 1]
+
+
+def test_each_item_of_a_map_has_its_own_needs(slurm: Slurm, tmp_path: Path) -> None:
+    def facts(size: int) -> tuple[int, int, bool, float]:
+        (tmp_path / f"started-{size}").touch()
+        return size, parallelz.cores(), "SLURM_JOB_ID" in os.environ, time.time()
+
+    where = {"engines": "slurm", "launcher_options": {"cores": 2, "memory": "500MB"}}
+    options: dict[str, Any] = {"n": 1, "cluster_options": where, "priority": float}
+    with pytest.raises(parallelz.ImpossibleDependency, match="a job on") as caught:
+        parallelz.map(facts, [1, 90, 2], memory=lambda size: f"{size}0MB", **options)
+    assert "Arguments of item 1: 90" in caught.value.__notes__
+    assert not [*tmp_path.glob("started-*")]
+    found = parallelz.map(
+        facts, [1, 3, 2], memory=lambda size: f"{size}0MB", cores=lambda k: k % 2 + 1, **options
+    )
+    assert [each[:3] for each in found] == [(1, 2, True), (3, 2, True), (2, 1, True)]
+    assert [each[0] for each in sorted(found, key=lambda each: each[3])] == [3, 2, 1]
+    assert slurm.run("squeue", "--noheader") == ""

@@ -33,6 +33,7 @@ from parallelz.system.python.lending import is_on_engine
 
 if TYPE_CHECKING:
     from parallelz.client.results.estimate import Estimate
+    from parallelz.display.progress import FindOldest
 
 SHORT_CALL_S = 0.01  # preparing a display would take a noticeable part of a shorter call
 PERIOD_S = 0.1
@@ -155,6 +156,8 @@ class CallDisplay:
         Whether to show a progress bar.
     label
         Of that bar. "": the names of the functions.
+    find_oldest
+        For that bar, too.
     at_update
         Called periodically during a wait, after `news` has been read.
     at_large_result
@@ -168,6 +171,7 @@ class CallDisplay:
         *,
         has_bar: bool = False,
         label: str = "",
+        find_oldest: FindOldest | None = None,
         period_s: float = PERIOD_S,
         at_update: Callable[[], object] = lambda: None,
         at_large_result: Callable[[int], object] | None = None,
@@ -178,7 +182,7 @@ class CallDisplay:
         self._lines = live_lines()
         self._began_s = time.monotonic()
         self._due_s = self._began_s + period_s
-        self._progress = _Progress(tasks, label) if has_bar else None
+        self._progress = _Progress(tasks, label, find_oldest) if has_bar else None
         self._may_debug = True
 
     @contextlib.contextmanager
@@ -243,11 +247,12 @@ class CallDisplay:
 
 
 class _Progress:
-    def __init__(self, tasks: Tasks, label: str) -> None:
+    def __init__(self, tasks: Tasks, label: str, find_oldest: FindOldest | None) -> None:
         from parallelz.display.progress import Bar
 
         self._tasks, self._connection = tasks, tasks._connection
         self._bar = Bar(len(tasks), "task", label or tasks._names(), done=tasks.progress)
+        self._bar.find_oldest = find_oldest
         self._estimate: Estimate | None = None
         self._until_end = contextlib.ExitStack()
         self._changed_s = time.monotonic()  # of the last progress or question
