@@ -29,7 +29,7 @@ SENTENCES = {
     # The oracle drops these maps. Each name is a function below.
     "shares_on_threads": Sentence("threads.md", "Tasks then share your own objects"),
     "shares_one_copy": Sentence("maps_and_calls.md", "may reach later tasks of that map"),
-    "meets_earlier_write": Sentence("code_and_modules.md", "change can come back"),
+    "meets_earlier_write": Sentence("limits.md", "change can come back"),
     "writes_into_module": Sentence("views.md", "what tasks leave in a module"),
     "has_argument_in_class": Sentence("limits.md", "stored in a class variable"),
     "has_view": Sentence("limits.md", "no longer shares its array's memory"),

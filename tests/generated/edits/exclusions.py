@@ -114,16 +114,14 @@ def _is_imported_late(home: str, step: Step) -> bool:
 
 
 RULES = {
-    uses_linecache: Sentence(
-        "limits.md", "A file changes, and your code uses it only through `linecache`"
-    ),
+    uses_linecache: Sentence("limits.md", "Your code uses the file only through `linecache`"),
     c_library_reads_unnamed_file: Sentence(
-        "cache.md",
+        "limits.md",
         "C library finds a changed file by itself, and no string in your code or arguments "
         "names it",
     ),
     c_library_shares_folder: Sentence(
-        "cache.md",
+        "limits.md",
         "A C library reads a changed file in a folder that you name, and the task also writes "
         "into that folder, or reads there with Python",
     ),
@@ -131,7 +129,7 @@ RULES = {
         "limits.md", "the file changes but keeps its size and modification time"
     ),
     late_method_keeps_computed_file: Sentence(
-        "cache.md", "keeps a file's data in a `cached_property` or a cached method"
+        "limits.md", "keeps a file's data in a `cached_property` or a cached method"
     ),
     memo_has_read_in_thread: Sentence(
         "limits.md", "A memoized function reads a file in a thread of its own"
@@ -141,10 +139,10 @@ RULES = {
         "while engines run, and one of your modules has put its value into an `Enum`",
     ),
     keeps_data_until_restart: Sentence(
-        "cache.md", "Running engines keep a file's data in a global dict or another memo"
+        "limits.md", "Running engines keep a file's data in a global dict or another memo"
     ),
     late_module_hides_code: Sentence(
-        "cache.md", "in code that only a registry or `__subclasses__()` finds"
+        "limits.md", "in code that only a registry or `__subclasses__()` finds"
     ),
 }
 

@@ -179,14 +179,31 @@ def _page(name: str) -> str:
     return (ROOT / "docs" / f"{name}.md").read_text("utf-8")
 
 
+HABITS = {
+    section.partition("\n")[0]: section
+    for section in _page("limits").split("\n## ")
+    if "```diff" in section
+}
+
+
+def test_each_habit_in_the_table_has_a_program_and_its_repair() -> None:
+    assert re.findall(r"^\| \[(.*?)\]\(#", _page("limits"), re.MULTILINE) == list(HABITS)
+
+
+@pytest.mark.parametrize("habit", HABITS)
+def test_a_habit_mends_a_program_that_goes_wrong(habit: str, tmp_path: Path) -> None:
+    _follow(HABITS[habit], tmp_path)
+
+
 def test_the_index_begins_with_the_examples_of_the_readme() -> None:
-    assert _blocks(_page("index"))[:4] == _blocks(README)[:4]
+    first, install, _tests, *sweep = _blocks(README)[:5]
+    assert _blocks(_page("index"))[:4] == [first, install, *sweep]
 
 
 def test_the_first_example_gives_the_list_of_its_loop(tmp_path: Path) -> None:
     loop, parallel = _python_blocks(README)[0].strip().rsplit("\n", 1)
-    script = f"stars, fit = range(500), repr\n{loop}\nbefore = fits\n{parallel}\n"
-    assert _output_of(f"{script}print(fits == before)", tmp_path) == "True\n"
+    script = f"{loop}\nbefore = totals\n{parallel}\n"
+    assert _output_of(f"{script}print(totals == before)", tmp_path) == "True\n"
 
 
 STUDY = """
@@ -205,7 +222,7 @@ def simulate(rate, rep):
 
 
 def test_the_sweep_of_the_readme_resumes_after_ctrl_c(tmp_path: Path) -> None:
-    _, (_, sweep), (_, session), *_ = _blocks(README)
+    (_, sweep), (_, session) = _blocks(README)[3:5]
     same = "assert rows == parallelz.sweep(simulate, grid, seed=1)"
     (tmp_path / "study.py").write_text(f"{STUDY}{sweep}{same}")
     assert "KeyboardInterrupt" in _shell("python study.py", tmp_path).stdout
@@ -233,6 +250,14 @@ def test_the_cells_of_the_first_steps_print_what_the_page_shows(tmp_path: Path) 
 @pytest.mark.parametrize("name", ["sweeps", "pipeline"])
 def test_a_reader_of_the_tutorial_sees_what_it_shows(name: str, tmp_path: Path) -> None:
     _follow(_page(name), tmp_path)
+
+
+@pytest.mark.parametrize("library", ["scipy", "emcee", "optuna"])
+def test_the_recipe_for_an_optimiser_prints_what_it_shows(library: str, tmp_path: Path) -> None:
+    pytest.importorskip(library)
+    parts = re.split(r"^## (?=scipy|emcee|Optuna)", _page("optimisers"), flags=re.MULTILINE)
+    [recipe] = [each for each in parts if each.lower().startswith(library)]
+    _follow(recipe, tmp_path)
 
 
 @pytest.mark.extended

@@ -79,6 +79,36 @@ sales = pd.DataFrame({"sold": [1, 5], "price": [3.0, 2.0]})
 assert list(sales["revenue"]) == [3, 10]
 """,
     ),
+    "The largest files first": (
+        """
+import time
+
+samples = [pathlib.Path(name) for name in ("small", "large", "medium")]
+for sample, count in zip(samples, [1, 30, 2]):
+    sample.write_text("ACGT " * count)
+os.environ["PARALLELZ_MAP_OPTIONS"] = '{"n": 1}'
+
+def count_reads(sample):
+    return len(sample.read_text().split()), time.perf_counter()
+""",
+        """
+assert [count for count, _ in counts] == [1, 30, 2]
+assert [count for count, _ in sorted(counts, key=lambda each: each[1])] == [30, 2, 1]
+""",
+    ),
+    "Memory and cores for each item": (
+        """
+samples = [pathlib.Path("small"), pathlib.Path("large")]
+for sample, size in zip(samples, [10, 1_500_000]):
+    sample.write_bytes(bytes(size))
+
+def align(sample):
+    return parallelz.cores()
+""",
+        """
+assert alignments == [1, 2]
+""",
+    ),
     "A web service": (
         """
 import http.server, threading
