@@ -20,13 +20,13 @@ from pathlib import Path
 
 from benchmarks.parts import save
 
-FAKE_GPU = Path(__file__).parents[1] / "tests" / "support" / "fake_gpu.py"
+FAKE_CUDA = Path(__file__).parents[1] / "tests" / "support" / "fake_cuda.py"
 PLACES = {
     "on forks": "",
     "with the fake driver": """
-import os, fake_gpu
-os.environ.update(fake_gpu.install(pathlib.Path.cwd()))
-fake_gpu.start()
+import os, fake_cuda
+os.environ.update(fake_cuda.install(pathlib.Path.cwd()))
+fake_cuda.driver()
 """,
 }
 SYSTEMS = {  # the import, and the sweep
@@ -82,7 +82,7 @@ def measure(system: str, place: str, count: int, steps: int) -> tuple[float, lis
         env = os.environ | {"IPYTHONDIR": folder, "CUDA_VISIBLE_DEVICES": ""}
         if system != "sweep":
             env["OMP_NUM_THREADS"] = "1"
-        FAKE_GPU.copy_into(folder)
+        FAKE_CUDA.copy_into(folder)
         Path(folder, "script.py").write_text(source)
         subprocess.run([sys.executable, "script.py"], cwd=folder, env=env, check=True)
         took_s, losses = json.loads(Path(folder, "outcome.json").read_text())

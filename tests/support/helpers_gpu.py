@@ -3,20 +3,19 @@
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 import sys
 from pathlib import Path
 from textwrap import dedent
 
-import fake_gpu
+import fake_cuda
 
 TIMEOUT_S = 240
 HEAD = """\
 import os, sys, time
 from collections import Counter
 from pathlib import Path
-import fake_gpu, parallelz
+import fake_cuda, parallelz
 
 def note_start(item):
     with open("starts", "a") as file:
@@ -35,12 +34,11 @@ def meet(count):
 
 def run_with_fake_gpu(folder: Path, script: str, **variables: str) -> str:
     """Run a script that must end well; return what it has written to stderr."""
-    shutil.copy(fake_gpu.__file__, folder)
     (folder / "script.py").write_text(HEAD + dedent(script))
     ended = subprocess.run(
         [sys.executable, "script.py"],
         cwd=folder,
-        env=os.environ | fake_gpu.install(folder) | {"IPYTHONDIR": str(folder)} | variables,
+        env=os.environ | fake_cuda.install(folder) | {"IPYTHONDIR": str(folder)} | variables,
         capture_output=True,
         text=True,
         timeout=TIMEOUT_S,

@@ -14,6 +14,10 @@ from parallelz.engine.tasks.gpu_errors import says_gpu_is_full
         "CUDA error: out of memory",
         "HIP out of memory. Tried to allocate 2.00 GiB",
         "CUDA error: CUBLAS_STATUS_ALLOC_FAILED when calling `cublasCreate(handle)`",
+        "cuDNN error: CUDNN_STATUS_INTERNAL_ERROR_DEVICE_ALLOCATION_FAILED",
+        "cuFFT error: CUFFT_ALLOC_FAILED",
+        "CUDA driver error: out of memory",
+        "Triton Error [CUDA]: out of memory",
         "RESOURCE_EXHAUSTED: Out of memory while trying to allocate 1099511627776 bytes.",
         "RESOURCE_EXHAUSTED: Failed to allocate request for 1.00TiB on device ordinal 0",
         "RESOURCE_EXHAUSTED: Failed to load in-memory CUBIN: CUDA_ERROR_OUT_OF_MEMORY",
@@ -32,6 +36,9 @@ def test_the_errors_of_libraries_count_also_as_a_cause(text):
     [
         "DefaultCPUAllocator: can't allocate memory: you tried to allocate 1099511627776 bytes",
         "RESOURCE_EXHAUSTED: Out of memory allocating 1099511627776 bytes.",  # JAX on the CPU
+        "cuDNN error: CUDNN_STATUS_INTERNAL_ERROR_HOST_ALLOCATION_FAILED",
+        "no CUDA, and out of memory",
+        "CUSTOMER_ALLOCATION_FAILED",
         "429 RESOURCE_EXHAUSTED: Quota exceeded",
         "CUDA error: device-side assert triggered",
     ],

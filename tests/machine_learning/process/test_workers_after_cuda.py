@@ -16,7 +16,7 @@ def test_workers_share_one_import_of_torch_only_if_the_map_needs_it(tmp_path):
     pytest.importorskip("torch")
     script = """
         import psutil, torch
-        fake_gpu.start()
+        torch.cuda.is_available()
 
         def train(_):
             meet(2)

@@ -48,6 +48,10 @@ class Lender(Protocol):
 lenders: list[Lender] = []
 """Contains the engine if this process is one, and is empty otherwise."""
 
+local_workers: list[Lender] = []
+"""Contains the engine if a map, a `using` block or a pool has started it on the program's
+computer, and has given it no GPU of its own."""
+
 running_methods: list[str] = []
 """Contains the id of an actor while this process runs its code, and is empty otherwise."""
 
