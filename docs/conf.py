@@ -61,6 +61,8 @@ def resolve_reference(
     if node.get("refdomain") != "py":
         return None
     target = node["reftarget"]
+    if target.startswith('"'):  # a value among the types, as in `int or "auto"`
+        return text
     first, _, last = target.rpartition(".")
     if target.partition(".")[0] in ELSEWHERE or not UNLINKED.isdisjoint([first, last]):
         return text

@@ -146,7 +146,7 @@ def test_the_template_of_the_manual_has_variables_and_a_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("CONDA_DEFAULT_ENV", "astro")
-    template = job_template("batch.md", "Templates")
+    template = job_template("api/batch_systems.md", "Templates")
     setup = "echo to the log >&2"
     with sge_cluster(tmp_path, 2, template=template, walltime=600, setup=setup) as rc:
         assert rc[:].apply_sync(os.getenv, "CONDA_DEFAULT_ENV") == ["astro"] * 2
@@ -157,7 +157,7 @@ def test_the_template_of_the_manual_has_variables_and_a_log(
 def test_the_array_of_the_manual_runs_while_elements_wait_and_is_cancelled(
     tmp_path: Path,
 ) -> None:
-    template = job_template("batch.md", "Job arrays")
+    template = job_template("api/batch_systems.md", "Job arrays")
     template = template.replace("~/env/bin", sysconfig.get_path("scripts"))
     two_at_a_time = template.replace("#$ -o", "#$ -tc 2\n#$ -o")
     cluster = sge_cluster(tmp_path, 3, template=two_at_a_time)
