@@ -12,13 +12,15 @@ import socket
 import sqlite3
 import threading
 import urllib.request
+import weakref
+import zipfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from parallelz.cache.watching import filled_properties, observing
+from parallelz.cache.watching import entry_marks, filled_properties, leftovers, observing
 from parallelz.cache.watching.observing import STOPPED_TEXT
 from parallelz.cache.watching.worker_observer import WorkerObserver
 from parallelz.serialize.fingerprints.agreement import (
@@ -347,3 +349,78 @@ def test_a_changed_file_does_not_undo_an_edit_that_a_flag_records(observer_of: O
     Path("1.txt").write_text("22")
     assert pickle.loads(pickle.dumps(rate(0))) == "10"
     assert not holds(report_of(rate(1)))
+
+
+@pytest.mark.linux(reason="other systems do not tell how a file is open")
+def test_an_output_that_is_still_open_keeps_a_result_out_of_the_cache(
+    observer_of: Observe,
+) -> None:
+    with contextlib.ExitStack() as kept:
+
+        def objection_to(opening: Callable[[], Any]) -> str:
+            def task() -> None:
+                kept.enter_context(contextlib.closing(opening()))
+
+            return report_of(after_quiet_tasks(observer_of(), task)()).objection
+
+        def closed_and_read() -> object:
+            Path("read.txt").write_text("1")
+            return Path("read.txt").open()
+
+        assert "left a.zip open for writing" in objection_to(
+            lambda: zipfile.ZipFile("a.zip", "w")
+        )
+        assert "left new.txt open" in objection_to(lambda: Path("new.txt").open("x"))  # noqa: SIM115
+        assert not objection_to(lambda: Path("log.txt").open("a"))  # noqa: SIM115
+        assert not objection_to(lambda: sqlite3.connect("runs.db"))
+        assert not objection_to(closed_and_read)
+
+
+@pytest.mark.posix(reason="it runs a shell")
+@pytest.mark.parametrize(
+    ("command", "inputs"),
+    [
+        ("true", {"ref/virus.1.bt2", "ref/virus.fa"}),
+        ("echo > $0.fa.fai", {"ref/virus.1.bt2", "ref/virus.fa"}),
+        ("echo > $0.log", set()),
+        ("echo > $0", set()),
+    ],
+)
+def test_the_files_behind_a_prefix_are_inputs_unless_the_program_writes_there(
+    observer_of: Observe, command: str, inputs: set[str]
+) -> None:
+    Path("ref").mkdir()
+    for name in "virus.1.bt2", "virus.fa", "virus2.fa":
+        Path("ref", name).write_text("1")
+    start = after_quiet_tasks(observer_of(), lambda: os.system(f"sh -c '{command}' ref/virus"))
+    used = report_of(start()).uses
+    assert {name for _, name in used if name.startswith(("ref/virus.", "ref/virus2"))} == inputs
+
+
+def test_tasks_share_the_searches_of_a_table_that_none_fills(
+    observer_of: Observe, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    searched = []
+
+    def marks_of(value: object, seen: set[int]) -> object:
+        searched.append(value)
+        return entry_marks.marks_of(value, seen)
+
+    monkeypatch.setattr(leftovers, "marks_of", marks_of)
+    observer = observer_of(records=[{"k": k, "name": str(k)} for k in range(600)])
+    read = after_quiet_tasks(observer, lambda: Path("a.txt").read_text())
+    assert len(searched) == 1
+    for _ in range(300):
+        read()
+    assert leftovers.FIRST_SEARCHES_COUNT < len(searched) < 25
+
+
+def test_marks_keep_nothing_alive(observer_of: Observe) -> None:
+    last: dict[str, object] = {"model": None}
+
+    def load() -> None:
+        last["model"] = {Path("a.txt").read_text()}
+
+    after_quiet_tasks(observer_of(last=last), load)()
+    model = weakref.ref(last.pop("model"))
+    assert model() is None

@@ -170,6 +170,109 @@ def test_a_dict_with_entries_that_grows_with_many_files_leaves_the_results_cache
     assert run(script) == ([*["1"] * 218, "9", "9"], 218)
 
 
+MEMOS = {
+    "nested": """
+        state = {'rates': {}, 'unit': 'm'}
+        def rate(k):
+            if k not in state['rates']: state['rates'][k] = read(k)
+            return state['rates'][k]""",
+    "last": """
+        last = {'k': None, 'rate': None}
+        def rate(k):
+            if last['k'] != k: last.update(k=k, rate=read(k))
+            return last['rate']""",
+    "dropping": """
+        kept = collections.OrderedDict()
+        def rate(k):
+            if k not in kept: kept[k] = [read(k)]
+            if len(kept) > 2: kept.popitem(last=False)
+            return kept[k][0]""",
+    "slots": """
+        slots = [None] * 20
+        def rate(k):
+            slots[k] = slots[k] or read(k)
+            return slots[k]""",
+    "namespace": """
+        last = types.SimpleNamespace(pair=(None, None))
+        def rate(k):
+            if last.pair[0] != k: last.pair = k, read(k)
+            return last.pair[1]""",
+    "lazy objects": """
+        class Site:
+            def __init__(self, k): self.k, self.known = k, None
+            def rate(self):
+                self.known = self.known or read(self.k)
+                return self.known
+        sites = {k: Site(k) for k in range(200)}
+        def rate(k): return sites[k].rate()""",
+    "beside a large table": """
+        state = {'table': [*range(10**4)], 'rates': {}}
+        def rate(k):
+            if k not in state['rates']: state['rates'][k] = read(k)
+            return state['rates'][k]""",
+}
+IN_PAIRS = """
+        import collections, types
+        f, items = lambda item: rate(item // 2), range(12)"""
+
+
+@changes_a_variable
+@pytest.mark.parametrize("memo", MEMOS)
+def test_a_file_counts_while_any_kind_of_memo_has_its_data(run, memo):
+    script = READ + IN_PAIRS + MEMOS[memo]
+    write("1", *range(6))
+    assert [run(script)[1] for _ in range(2)] == [0, 12]
+    write("9", 3)
+    values, found_count = run(script)
+    assert values == [*"111111991111"]
+    assert found_count >= 6
+
+
+@changes_a_variable
+@pytest.mark.parametrize("memo", ["last", "dropping"])
+def test_a_file_no_longer_counts_when_a_memo_has_dropped_its_data(run, memo):
+    script = READ + IN_PAIRS + MEMOS[memo]
+    write("1", *range(6))
+    run(script)
+    write("9", 3)
+    assert run(script)[0][6:8] == ["9", "9"]
+    write("8", 2)
+    assert run(script)[1] >= 7
+
+
+@changes_a_variable
+def test_a_memo_counts_that_is_filled_after_many_tasks_have_left_nothing(run):
+    script = """
+        state = {'records': [{'k': k} for k in range(300)], 'rates': {}}
+        def f(k):
+            if k > 30 and not state['rates']: state['rates'][0] = read(0)
+            return read(1) + state['rates'].get(0, '')
+        items = range(40)"""
+    write("1", 0, 1)
+    run(READ + script)
+    write("9", 0)
+    assert run(READ + script) == (["1"] * 31 + ["19"] * 9, 31)
+
+
+@changes_a_variable
+def test_a_tally_ties_no_item_to_another_s_file_and_displaces_no_table(run):
+    script = """
+        state = {'table': None, 'seen': {}, 'count': 0}
+        def table():
+            state['table'] = state['table'] or read(0)
+            return state['table']
+        def f(k):
+            state['seen'][k], state['count'] = k, state['count'] + 1
+            return table() + read(k)
+        items = range(1, 120)"""
+    write("1", *range(120))
+    run(READ + script)
+    write("9", 5)
+    assert run(READ + script)[1] == 118
+    write("9", 0)
+    assert {each[0] for each in run(READ + script)[0]} == {"9"}
+
+
 HOLDERS = {
     "global": """
         kept = {'a': [Station(0), Station(1)]}

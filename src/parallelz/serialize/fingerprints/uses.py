@@ -293,6 +293,18 @@ class Surroundings:
         statuses = ((each, self.status(each)) for each in self.files_in(folder) or ())
         return {k: time_of_change(self.path(k), it) if it else 0 for k, it in statuses}
 
+    def times_behind(self, prefix: str) -> dict[str, int]:
+        """Return when each of the files ``prefix.*`` was last written."""
+        folder, start = os.path.split(prefix + ".")
+        try:
+            names = [each for each in os.listdir(self.path(folder)) if each.startswith(start)]
+        except OSError, ValueError:
+            return {}
+        statuses = {(path := os.path.join(folder, k)): self.status(path) for k in sorted(names)}
+        return {
+            k: it.st_mtime_ns for k, it in statuses.items() if it and stat.S_ISREG(it.st_mode)
+        }
+
     def are_small(self, names: Iterable[str]) -> bool:
         """Return whether these files together are small enough to be hashed."""
         found = filter(None, map(self.status, names))
