@@ -7,8 +7,9 @@ A key may differ for equal calls, which only costs time. It must never be equal 
 different results, so anything that cannot be read raises `CannotCache`.
 
 Read `calls` first. It uses `functions` for code, `values` for data, and `environment` for
-installed packages. `late_modules` reads the modules that only tasks import. Files are not in
-the key: `uses` records their states, `agreement` has what engines report about them, and
+installed packages. `late_modules` reads the modules that only tasks import. `assigned_settings`
+and `native_inputs` find in the user's source what no pickle shows. Files are not in the key:
+`uses` records their states, `agreement` has what engines report about them, and
 `unseen_readers` the libraries that hide them. `live` has the further rules for maps on threads,
 and `services` the table of clients.
 
