@@ -85,3 +85,18 @@ def test_each_process_draws_its_own_names_and_noise(tmp_path):
             return NAME, DIGITS, NOISE.pop(0), JOB
     """
     strict_output_of(tmp_path, script, solver=solver)
+
+
+def test_an_import_hook_without_find_spec_is_skipped(tmp_path):
+    script = """
+        import model
+        assert parallelz.map(model.look, [0], context="spawn", progress=False) == [None]
+    """
+    model = """
+        import contextlib, sys
+        sys.meta_path.append(object())
+        def look(_):
+            with contextlib.suppress(ImportError):
+                import an_optional_accelerator
+    """
+    strict_output_of(tmp_path, script, model=model)

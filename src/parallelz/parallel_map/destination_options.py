@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Mapping
 from typing import Any
 
@@ -39,8 +40,12 @@ def names_a_destination(options: Mapping[str, Any]) -> bool:
 def without_negative_n(options: Mapping[str, Any]) -> dict[str, Any]:
     """Return a copy of a map's cluster options in which the worker count `n` is not negative.
 
-    A user may write ``n=-1`` for all cores, but `Cluster` refuses that.
+    A user may write ``n=-1`` for all cores, but `Cluster` refuses that. `Cluster` also takes
+    the number as a text, so that is converted here.
     """
+    if isinstance(text := options.get("n"), str):
+        with contextlib.suppress(ValueError):  # `Cluster` explains it
+            options = {**options, "n": int(text)}
     n = integer_of(options.get("n"))
     if n is None or n >= 0:
         return dict(options)

@@ -608,6 +608,7 @@ def test_a_job_asks_for_gpus_unless_a_directive_does(
     ("reason", "is_stuck"),
     [
         ("PartitionConfig", True),
+        ("PartitionCpuLimit", True),
         ("PartitionTimeLimit", True),
         ("QOSMaxWallDurationPerJobLimit", True),
         ("AssocMaxMemPerNode", True),
@@ -668,3 +669,11 @@ def test_an_array_of_grid_engine_has_failed_if_any_element_has(records, exit_cod
         f"=====\ntaskid  {task}\nfailed  0 \nexit_status  {code} \n" for task, code in records
     )
     assert SGE().end("".join(texts)) == Job("ended", "", exit_code)
+
+
+def test_the_summary_of_htcondor_may_count_slots():
+    summary = (
+        "7.000:  Run analysis summary ignoring user priority.  Of 8 slots on 3 machines,\n"
+        "      8 slots reject your job because of their own requirements\n"
+    )
+    assert "of 3 machines, 8 slots reject your job" in HTCondor().why(summary)

@@ -10,6 +10,7 @@ import zipfile
 
 import pytest
 from helpers_projects import output_of, run_project
+from helpers_skips import needs
 
 import parallelz
 
@@ -169,19 +170,106 @@ def test_an_archive_of_a_failed_attempt_spares_the_file_of_its_retry(tmp_path):
         assert archive.read("fit") == b"x" * 1000
 
 
+IN_CYCLES = """
+import gc, os, pathlib, parallelz, pyarrow as pa, pyarrow.parquet as pq
+
+class Run:
+    def __init__(self, name, count):
+        gc.disable()
+        self.writer, self.me = pq.ParquetWriter(name, pa.schema([("x", pa.int64())])), self
+        self.writer.write_table(pa.table({"x": range(count)}))
+
+class Owner:
+    def __init__(self, name):
+        self.path, self.me = pathlib.Path(f"{name}.txt"), self
+        self.path.touch()
+    def __del__(self):
+        self.path.unlink(missing_ok=True)
+
+def leave(name):
+    Run(name, 3)
+    return Owner(name)
+
+def fail_once(name):
+    if not os.path.exists(name):
+        Run(name, 1)
+        raise OSError
+    Run(name, 1000).writer.close()
+
+owners = parallelz.map(leave, ["forked"], progress=False)
+# The first item's imports make the engine collect its garbage anyway.
+owners += parallelz.map(leave, ["first", "new"], n=1, context="spawn", progress=False)[1:]
+parallelz.map(fail_once, ["retried"], retries=1, context="spawn", progress=False)
+print([each.path.exists() for each in owners])
+print([pq.read_table(name)["x"].to_pylist()[-1] for name in ("forked", "new", "retried")])
+"""
+
+
+@pytest.mark.slow
+def test_writers_in_garbage_are_closed_without_harm_to_results_and_retries(tmp_path):
+    needs("pyarrow")
+    assert output_of(tmp_path, IN_CYCLES) == "[True, True]\n[2, 2, 999]"
+
+
+@pytest.mark.slow
+def test_netcdf_files_that_tasks_do_not_close_have_their_data(tmp_path):
+    needs("netCDF4")
+    script = """
+        import netCDF4, parallelz
+        def convert(name):
+            data = netCDF4.Dataset(name, "w", format=name.partition(" ")[0])
+            data.createDimension("time", None)
+            data.createVariable("rain", "f8", ("time",))[:] = [1, 2, 3]
+        names = []
+        for form in "NETCDF4", "NETCDF3_CLASSIC":
+            for context in None, "spawn":
+                names += (f"{form} {context} {day}" for day in range(2))
+                parallelz.map(convert, names[-2:], n=1, context=context, progress=False)
+        print([netCDF4.Dataset(name)["rain"][:].tolist() for name in names])
+    """
+    assert output_of(tmp_path, script) == str([[1.0, 2.0, 3.0]] * 8)
+
+
+@pytest.mark.slow
+def test_a_close_that_fails_gets_a_warning(tmp_path):
+    script = """
+        import functools, gzip, os, resource, parallelz
+        output = functools.cache(lambda: gzip.open("reads.gz", "wb"))
+        def save(_):
+            resource.setrlimit(resource.RLIMIT_FSIZE, (9000, resource.RLIM_INFINITY))
+            return output().write(os.urandom(10_000))
+        parallelz.map(save, [0], progress=False)
+    """
+    said = run_project(tmp_path, script).stderr
+    assert "reads.gz', which a task left open, is lost: [Errno 27]" in said
+
+
 FORTRAN = """
+module units
+  integer :: trace
+end
 subroutine begin() bind(c)
+  use units
+  open(newunit=trace, file="trace.log")
+  write(trace, "(a)") "ready"
   open(10, file="model.log")
   write(10, "(a)") "ready"
   print "(a)", "banner"
 end
 subroutine solve(k) bind(c)
   integer(4), value :: k
+  integer :: unit
+  character(9) :: text
+  open(newunit=unit, file="new." // achar(48 + k))
+  write(text, "(i0)") k  ! this leaves a unit without a file
+  write(unit, *) text
   write(20 + k, *) k
   print *, k
 end
 subroutine note(k) bind(c)
+  use units
   integer(4), value :: k
+  write(trace, *) k
   write(10, *) k
 end
 subroutine report(f) bind(c)
@@ -220,7 +308,7 @@ def library(tmp_path_factory):
     path = tmp_path_factory.mktemp("fortran") / "model.so"
     command = ["gfortran", "-xf95", "-ffree-form", "-", "-shared", "-fPIC", "-o", path]
     try:
-        subprocess.run(command, input=FORTRAN, text=True, check=True)
+        subprocess.run(command, input=FORTRAN, text=True, check=True, cwd=path.parent)
     except FileNotFoundError:
         pytest.skip("gfortran is not installed")
     return str(path)
@@ -242,27 +330,29 @@ def study(library, tmp_path):
                 timeout=200,
                 check=False,
             )
-        assert (tmp_path / "model.log").read_text("utf-8") == "ready\n"
+        for name in "model.log", "trace.log":
+            assert (tmp_path / name).read_text("utf-8") == "ready\n"
         return sorted((tmp_path / "log").read_text("utf-8").split()), done.stderr
 
     return run
 
 
 def units_in(folder):
-    return [(folder / f"fort.{20 + k}").read_text("utf-8").strip() for k in range(4)]
+    names = [name for k in range(4) for name in (f"fort.{20 + k}", f"new.{k}")]
+    return "".join((folder / name).read_text("utf-8").strip() for name in names)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("options", ["", "retries=1", "context='spawn'"])
 def test_fortran_prints_and_writes_everything_once(study, tmp_path, options):
     assert study(f"run(solve, range(4), {options})") == ([*"0123", "banner"], "")
-    assert units_in(tmp_path) == [*"0123"]
+    assert units_in(tmp_path) == "00112233"
 
 
 @pytest.mark.slow
 def test_engines_write_the_files_of_fortran_when_they_exit(study, tmp_path):
     study("with parallelz.using(n=1): run(solve, range(4))")
-    assert units_in(tmp_path) == [*"0123"]
+    assert units_in(tmp_path) == "00112233"
 
 
 @pytest.mark.slow
@@ -281,4 +371,5 @@ def test_a_map_may_run_inside_a_print_of_fortran(study):
 def test_writes_to_a_unit_of_the_program_get_a_warning(study):
     printed, said = study("print(*run(note, range(2)))")
     assert printed == ["0", "1", "banner"]
-    assert said.count("model.log', which your program has open") == 1
+    for name in "model.log", "trace.log":
+        assert said.count(f"{name}', which your program has open") == 1

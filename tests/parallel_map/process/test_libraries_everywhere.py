@@ -10,8 +10,10 @@ from typing import NamedTuple
 
 import pytest
 from helpers_skips import needs
+from helpers_variants import extended
 
 from parallelz.pitfalls import library_containers
+from parallelz.seeds.seeding import SEEDERS
 
 pytestmark = pytest.mark.process
 
@@ -189,3 +191,103 @@ def test_a_torch_tensor_may_be_filled_where_its_memory_is_shared(tmp_path):
     found, on_new_processes = output_of(ATTEMPTS + SHARED_TENSORS, tmp_path)
     assert found == [[[None, None], [1, 2]]] * 3
     assert on_new_processes == "UnsafeMap"
+
+
+class Generator(NamedTuple):
+    """Code that defines the functions `seed` and `draw` for a library's global generator."""
+
+    imports: str
+    seed: str
+    draw: str
+    decorator: str = "lambda function: function"
+
+
+GENERATORS = {
+    "random": Generator("random", "random.seed(k)", "random.random()"),
+    "numpy": Generator("numpy", "numpy.random.seed(k)", "numpy.random.rand()"),
+    "torch": Generator("torch", "torch.manual_seed(k)", "torch.rand(1, dtype=float).item()"),
+    "numba": Generator(
+        "numba, numpy", "numpy.random.seed(k)", "numpy.random.rand()", "numba.njit"
+    ),
+    "polars": Generator(
+        "polars", "polars.set_random_seed(k)", "str([*polars.Series(range(999)).sample(6)])"
+    ),
+}
+
+TOOLS = """
+import {imports}
+@{decorator}
+def seed(k):
+    {seed}
+@{decorator}
+def draw():
+    return {draw}
+"""
+
+SEEDING = """
+import pathlib, time, tools
+warnings.filterwarnings("ignore", ".*seed", parallelz.CorrectnessWarning)
+def differ(draw, name, **options):
+    def draw_beside_another(k):
+        number = draw()
+        pathlib.Path(f"{name} {k}").touch()
+        while not pathlib.Path(f"{name} {1 - k}").exists():
+            time.sleep(0.01)
+        return number
+    first, second = attempt(draw_beside_another, n=2, **options)
+    return first != second
+def own_seed(k):
+    tools.seed(k)
+    import late
+    return tools.draw()
+tools.seed(0)
+found = {"script": differ(tools.draw, "script")}
+import model
+found["module"] = differ(model.draw, "module")
+found["module elsewhere"] = differ(model.draw, "new", context="spawn")
+with parallelz.using(n=1):
+    found["data"] = attempt(lambda _: model.DATA) == [model.DATA] * 2
+    found["task"] = attempt(own_seed) == [own_seed(0), own_seed(1)]
+    seeded = [attempt(lambda _: tools.draw(), seed=1) for _ in range(2)]
+    found["seed="] = seeded[0] == seeded[1] != seeded[0][::-1]
+print(json.dumps(found))
+"""
+
+MODEL = """
+import tools
+tools.seed(0)
+DATA = tools.draw()
+def draw():
+    return tools.draw()
+"""
+
+
+def test_each_generator_of_the_source_has_a_row():
+    assert SEEDERS.keys() - GENERATORS.keys() == {"cupy"}  # it needs a GPU
+
+
+@pytest.mark.parametrize("name", ["polars", *extended("random", "numpy", "torch", "numba")])
+def test_a_seed_never_makes_workers_draw_the_same_numbers(name, tmp_path):
+    needs(name)
+    (tmp_path / "tools.py").write_text(TOOLS.format(**GENERATORS[name]._asdict()))
+    (tmp_path / "model.py").write_text(MODEL)
+    (tmp_path / "late.py").touch()
+    found = output_of(ATTEMPTS + SEEDING, tmp_path)
+    assert found == dict.fromkeys(found, True)
+
+
+OPTIMA = """
+import cvxpy
+x = cvxpy.Variable()
+def solve(target):
+    cost = cvxpy.square(x - 1) + cvxpy.square(cvxpy.Variable() - target)
+    return round(cvxpy.Problem(cvxpy.Minimize(cost)).solve())
+ids = [attempt(lambda _: cvxpy.Variable().id)[0] for _ in range(2)]
+print(json.dumps([attempt(solve, [5, 9], context="spawn"), len({*ids, cvxpy.Variable().id})]))
+"""
+
+
+@pytest.mark.extended
+def test_cvxpy_tells_the_variables_of_all_processes_apart(tmp_path):
+    needs("cvxpy")
+    assert output_of(ATTEMPTS + OPTIMA, tmp_path) == [[0, 0], 3]

@@ -206,6 +206,14 @@ def test_a_map_does_not_leave_its_cluster_in_silence(client, monkeypatch):
         assert decorated(lambda _: os.getpid(), [0])[0] in client[:].apply_sync(os.getpid)
 
 
+def test_a_count_of_workers_in_quotes_is_taken_as_a_number(monkeypatch):
+    monkeypatch.setenv("PARALLELZ_MAP_OPTIONS", '{"n": "1"}')
+    assert len({*quiet_map(lambda _: os.getpid(), range(4))}) == 1
+    monkeypatch.setenv("PARALLELZ_MAP_OPTIONS", '{"n": "two"}')
+    with pytest.raises(ValueError, match="PARALLELZ_MAP_OPTIONS"):
+        quiet_map(abs, [1])
+
+
 def test_a_misspelt_profile_gets_a_warning(monkeypatch, tmp_path):
     monkeypatch.setenv("IPYTHONDIR", str(tmp_path))
     (tmp_path / "profile_batch").mkdir()

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -117,3 +119,10 @@ IN_SLURM = {"SLURM_JOB_ID": "7", "SLURM_CPUS_ON_NODE": "32"}
 def test_the_variables_of_the_user_win_but_not_those_of_a_whole_job(given, openmp, mkl):
     variables = thread_variables(3, given)
     assert (variables["OMP_NUM_THREADS"], variables["MKL_NUM_THREADS"]) == (openmp, mkl)
+
+
+@pytest.mark.slow
+def test_the_limit_of_python_counts():
+    code = "from parallelz.system.machine import cores; print(cores.usable_core_count())"
+    said = subprocess.check_output([sys.executable, "-X", "cpu_count=1", "-c", code], text=True)
+    assert said == "1\n"
