@@ -12,7 +12,10 @@ import pytest
 from helpers_gate import append, wait_at
 
 import parallelz
+from parallelz.client.results import call_display
+from parallelz.display.progress import Bar
 from parallelz.parallel_map.bare.choice import SWITCH_VARIABLE
+from parallelz.system.machine.cores import usable_core_count
 from parallelz.system.memory.limits import usable_memory_bytes
 
 pytestmark = pytest.mark.process
@@ -178,6 +181,19 @@ def test_a_bad_value_names_its_item_before_any_worker_starts(name, value, kind, 
     assert "Arguments of item 1: 'b'" in caught.value.__notes__
 
 
+def test_a_list_of_values_is_refused_with_advice():
+    with pytest.raises(TypeError, match="one value for all items, or a function of an item"):
+        parallelz.map(abs, [1, 2], priority=[2, 1])
+
+
+def test_a_bar_does_not_call_a_map_stuck_while_a_later_item_runs(block, monkeypatch):
+    reasons = []
+    monkeypatch.setattr(call_display, "PATIENCE_S", 0.1)
+    monkeypatch.setattr(Bar, "show", lambda bar: reasons.append(bar.reason))
+    parallelz.map(time.sleep, [0, 1], priority=float, cores=lambda _: 2, n=1)
+    assert {*reasons} == {""}
+
+
 def test_an_error_of_the_function_comes_at_its_place_in_an_imap(options):
     found = []
     with pytest.raises(ZeroDivisionError) as caught:
@@ -221,15 +237,17 @@ def test_each_item_gets_its_own_cores(method, is_cached, block, tmp_path):
     assert [*method(lambda _: parallelz.cores(), [1, 2, 1], **more)] == [1, 2, 1]
 
 
-def test_a_large_item_runs_alone_and_is_not_starved(block):
+@pytest.mark.parametrize("name", ["memory", "cores"])
+def test_a_large_item_runs_alone_and_is_not_starved(name, block):
     def span(_):
         return time.time(), time.sleep(0.03) or time.time()
 
-    whole = usable_memory_bytes()
-    sizes = [10**7] * 3 + [whole] + [10**7] * 30 + [0]  # 0: an empty file
-    spans = parallelz.map(span, sizes, memory=lambda size: size, progress=False)
+    whole = usable_memory_bytes() if name == "memory" else max(usable_core_count(), 2)
+    small = 10**7 if name == "memory" else 1
+    sizes = [small] * 3 + [whole] + [small] * 30
+    spans = parallelz.map(span, sizes, progress=False, **{name: lambda size: size})
     began_s, ended_s = spans.pop(3)
-    assert all(end_s <= began_s or start_s >= ended_s for start_s, end_s in spans[:-1])
+    assert all(end_s <= began_s or start_s >= ended_s for start_s, end_s in spans)
     assert sum(start_s < began_s for start_s, _ in spans) < 10
 
 
@@ -247,10 +265,13 @@ def test_an_item_that_no_host_can_hold(name, size, block, tmp_path):
 
 @pytest.mark.forks
 @pytest.mark.linux(reason="only Linux forks the program")
-def test_a_forked_cluster_has_all_three(tmp_path, monkeypatch):
+def test_items_without_a_reservation_keep_their_turn(tmp_path, monkeypatch):
     monkeypatch.setenv(SWITCH_VARIABLE, "")
     log = tmp_path / "log"
-    needs = {"priority": WEIGHTS.__getitem__, "memory": lambda k: f"{k + 1}MB", "cores": 1}
+    needs = {
+        "priority": WEIGHTS.__getitem__,
+        "memory": ["1MB", 2e6, 0, "1GiB", None, 1].__getitem__,
+    }
     found = parallelz.map(noting(log), range(6), n=1, **needs)
     assert [k for k, _ in found] == [*range(6)]
     assert taken_from(log) == BY_WEIGHT

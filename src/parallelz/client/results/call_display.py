@@ -11,6 +11,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cached_property, partial
+from operator import attrgetter
 from typing import TYPE_CHECKING, Protocol
 
 from parallelz.client.results.deadlines import deadline_of, time_left
@@ -319,7 +320,8 @@ class _Progress:
 
     def _ask(self) -> None:
         submissions, ask = self._tasks._submissions(), self._connection.ask
-        if not (first := _first_pending(submissions)):
+        # A map with priorities submits its items in another order.
+        if not (first := _first_pending(sorted(submissions, key=attrgetter("first_number")))):
             return
         # A later stage of a pipeline is not stuck while an earlier one runs.
         awaited = self._connection.ledger.awaited.submissions()

@@ -62,12 +62,10 @@ class NeedsView(LoadBalancedView):
         priority = options.priority
         if self._is_lazy and "priority" in self._needs.functions:
             priority = round(max(-AMOUNT_MAX, min(need.priority, AMOUNT_MAX)))
-        return replace(
-            options,
-            priority=priority,
-            core_count=need.cores or options.core_count,
-            memory_bytes=need.memory or options.memory_bytes,
-        )
+        cores, memory = need.cores or options.core_count, need.memory or options.memory_bytes
+        if self._needs.reserved and not (cores or memory):
+            memory = 1  # or the scheduler would let all tasks that reserve anything go first
+        return replace(options, priority=priority, core_count=cores, memory_bytes=memory)
 
     def _before_submit(self) -> Callable[[int, Sequence[Sequence[object]]], None]:
         return self._expect
@@ -143,6 +141,8 @@ class NeedsView(LoadBalancedView):
             error.add_note(note_on(range(len(sequences[0]))[first : first + size]))
             add_item_note(error, sequences)
             error.add_note("No item of the map has started.")
+            if any(each.peer.job for each in [*connection.ledger.engines.values()]):
+                error.add_note("For larger jobs, give memory or cores in launcher_options.")
             raise
 
 
