@@ -67,6 +67,8 @@ def cache(tmp_path):
         (version(1), version(2, {"the global variable 'x'": b"1"}), True),
         (version(1, {"the version of scipy": b"1"}), version(2), True),
         (version(1), version(2, shift="0"), True),
+        (version(1), version(1, {"the setting lib.dt": b"1"}), True),
+        (version(1, {"the input m.N": b"1"}), version(1, {"the input m.N": b"2"}), False),
         (version(1, scale="1"), version(2, scale="1", shift="0"), True),
         (version(1, scale="1"), version(2, scale="2"), False),
         (version(1, scale="1"), version(2, scale="2", shift="0"), False),

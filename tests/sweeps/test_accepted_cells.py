@@ -4,6 +4,7 @@ import builtins
 import contextlib
 import io
 import json
+import platform
 import re
 import sys
 from functools import partial
@@ -24,7 +25,7 @@ def trial(method, rep=0):
 SCALED = "def trial(size):\n    return {read} * size\n"
 GRID = {"method": ["ols", "gee", "mixed"], "rep": range(4)}
 OTHERS = GRID | {"method": ["ols", "mixed"]}
-HINT = ". To keep the earlier results, stop, and pass compute=False"
+HINT = ". If the earlier results are still right, stop, and pass accept="
 
 
 class Runner:
@@ -220,7 +221,64 @@ def test_earlier_results_are_advertised_only_if_they_have_these_cells(run):
     run(trial(2), {"method": ["gee"]})
     assert run.said.endswith("the code of trial has changed\n")
     run(trial(3), OTHERS)
-    assert run.said.endswith(f"the code of trial has changed{HINT}\n")
+    assert "has changed" + HINT in run.said
+
+
+def test_the_word_of_a_miss_keeps_the_results_after_a_patch_release(run, monkeypatch):
+    rows = run(trial(1), GRID)
+    was = platform.python_version()
+    now = "{}.{}.99".format(*sys.version_info)
+    monkeypatch.setattr(platform, "python_version", lambda: now)
+    run(trial(1), GRID | {"rep": [0]})
+    start, word = run.said.split(HINT)
+    assert start.endswith(f"in the cache: Python is {now}, not {was}")
+    assert run(trial(1), GRID, accept=word.strip("'\n")) == rows
+    assert "Found 12 of 12" in run.said
+
+
+def test_a_word_comes_with_its_own_edit_if_another_version_is_more_similar(run):
+    run(scaled({"scale": 2}), {"size": [1]})
+    edited = partial(scaled, read='1 * CONFIG["scale"]')
+    run(edited({"scale": 3}), {"size": [1]})
+    run(edited({"scale": 2}), {"size": [1]})
+    assert (
+        "CONFIG['scale'] has changed. Another version has results. Since then, the code of"
+        " trial has changed. If they are still right, stop, and pass accept='"
+    ) in run.said
+
+
+def test_a_variable_that_edited_code_has_lost_is_no_reason(run):
+    run(scaled({"scale": 2}), {"size": [1]})
+    run(scaled({"scale": 2}, "2"), {"size": [1]}, compute=False)
+    assert "the code of trial has changed\n" in run.said
+
+
+def test_a_miss_names_the_variable_whose_text_is_a_folder(run, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    f = scaled({"scale": 2, "words": ["figures"]})
+    run(f, {"size": [1]})
+    (tmp_path / "figures").mkdir()
+    (tmp_path / "figures/a.png").touch()
+    run(f, {"size": [1]})
+    assert run.said.endswith("is new, and the global variable 'CONFIG' names that folder\n")
+
+
+def test_a_loop_of_maps_is_quiet_until_a_file_changes(run, tmp_path):
+    (data := tmp_path / "data.txt").write_text("1")
+    f = defined("def trial(size, path):\n    return path.read_text()")["trial"]
+    lines = []
+    for size in range(8):
+        run(f, {"size": [size], "path": [data]}, context="threads")
+        lines += run.said.splitlines()
+    assert len(lines) == 4
+    data.write_text("22")
+    run(f, {"size": [0], "path": [data]}, context="threads")
+    assert run.said.endswith("data.txt has changed\n")
+    run(f, {"size": [0, 1], "path": [data]}, context="threads")
+    assert (
+        run.said
+        == f"Found 1 of 2 results of trial in the cache; for another, {data} has changed\n"
+    )
 
 
 def test_looking_into_another_folder_names_it_and_leaves_it_empty(run):

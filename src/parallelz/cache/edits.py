@@ -27,8 +27,10 @@ WORD_LENGTH = 10
 # How labels begin; `serialize.fingerprints.functions` makes them.
 _DEFAULTS = "a default argument of "
 _CODE = ("the code of ", "the module ", "the class ", "an annotation ", "a docstring")
+_SET_UPS = ("the input ", "the setting ")  # which the keys of releases up to 0.13 lack
 _USED_BY_CODE = (  # what an edit may begin or cease to use
     *_CODE,
+    *_SET_UPS,
     *("the global variable ", "the variable ", "the attribute ", VERSION_OF, _DEFAULTS),
     *("an attribute of ", "a member of ", "the schema of "),
 )
@@ -86,8 +88,9 @@ def is_edit(before: Version, now: Version) -> bool:
         if old.keys() != new.keys() and all(old[k] == new[k] for k in old.keys() & new.keys()):
             changed.discard(_DEFAULTS + label)
     grown = {k for k in changed if _kinds_of_changes(before, now, k) <= {"new", "axis"}}
+    has_new_set_up = any(k.startswith(_SET_UPS) for k in now.parts.keys() - before.parts.keys())
     return (
-        bool(changed)
+        (bool(changed) or has_new_set_up)
         and all(label.startswith((*_CODE, VERSION_OF)) for label in changed - grown)
         and all(k.startswith(_USED_BY_CODE) for k in before.parts.keys() ^ now.parts.keys())
     )

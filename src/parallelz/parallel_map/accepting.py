@@ -67,14 +67,31 @@ def accept_edit(destination: Destination, word: object, check_count: int | None)
         f"Accepted {counted(count, 'result')} of {now.function}, although"
         f" {edit_text(before, now)}{remark}\n"
     )
-    if check_count != 0:
-        tested = open_map(destination, cached.cache).keys
-        if tested.digest != now.digest:
-            raise CannotCache(
-                "the earlier results were accepted, but this map would not find them, because"
-                f" the test has altered your program: {changes_text(now.parts, tested.parts)}."
-                " Restart your program or kernel, and run the map again"
-            )
+    if check_count == 0:
+        return
+    tested = open_map(destination, cached.cache)
+    if tested.keys.digest == now.digest:
+        return
+    if found.keys() != cached.misses.keys():  # the next run would not find the new results
+        raise CannotCache(
+            "the earlier results were accepted, but this map would not find them, because the"
+            f" test has altered your program: {changes_text(now.parts, tested.keys.parts)}."
+            " Restart your program or kernel, and run the map again"
+        )
+    _pass_on(destination, now, tested)
+
+
+def _pass_on(destination: Destination, now: Version, tested: CachedMap[Any]) -> None:
+    """Let a map find its results although the test has filled a memo or set up a tokenizer.
+
+    A plain loop would have computed all results but the first in that state, too.
+    """
+    accepted = open_map(destination, CacheAsOf(tested.cache, now))
+    old_keys, new_keys = accepted.collect_keys(), tested.collect_keys()
+    accepted.look_up_all()
+    tested.look_up_all()
+    altered = version_of(tested.name, tested.entries.shelf, tested.keys)
+    _take(tested, altered, new_keys, accepted, old_keys)
 
 
 def _check_word(accept: object) -> None:

@@ -450,7 +450,7 @@ def test_a_hit_of_a_program_says_once_what_was_compared(project, line, compared)
         assert not project.told
         assert [project.run(f, [1, 2])[1] for _ in range(2)] == [2, 2]
     count = project.told.count(f"it has compared {compared}.")
-    assert count == project.told.count("\n") == project.told_by_two_maps
+    assert count == project.told.count("\n") == 1
 
 
 @pytest.mark.posix(reason="it runs a Bourne shell")

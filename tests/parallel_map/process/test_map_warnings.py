@@ -57,7 +57,7 @@ def test_the_cache_says_that_all_items_are_new(rc, tmp_path, capsys):
     view.map_sync(abs, [1, 2], cache=tmp_path, chunksize=2)
     assert capsys.readouterr().err == ""
     view.map_sync(abs, [3, 4], cache=tmp_path)
-    assert "unchanged, but all items are new. The type counts" in capsys.readouterr().err
+    assert capsys.readouterr().err.endswith("unchanged, but all items are new\n")
 
 
 @pytest.mark.parametrize("method", ["map_sync", "imap"])

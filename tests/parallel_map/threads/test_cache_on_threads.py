@@ -301,7 +301,7 @@ def test_an_edited_document_repeats_one_item(service, script, cached_map, capsys
     Path("7.txt").write_text("new")
     assert cached_map(ask, range(20))[7] == "/new None "
     assert service.paid == 21
-    assert "Item 7 of ask is not in the cache: 7.txt has changed" in capsys.readouterr().err
+    assert "of ask in the cache; for another, 7.txt has changed" in capsys.readouterr().err
 
 
 def test_a_key_may_name_a_folder_that_compiled_code_reads(cached_map, capsys):
@@ -718,7 +718,7 @@ def test_placeholders_are_not_stored(service, script, cached_map, capsys, kind, 
         assert cached_map(ask, "abcde", n=n).count(None) == 2
     service.credit = 5
     assert cached_map(ask, "abcde", n=n) == [f"/{x} None " for x in "abcde"]
-    assert "is not in the cache: it had caught" in capsys.readouterr().err
+    assert "in the cache; for another, it had caught" in capsys.readouterr().err
 
 
 def test_a_success_after_a_retry_is_stored(service, script, cached_map):

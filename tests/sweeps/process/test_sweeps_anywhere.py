@@ -114,9 +114,9 @@ def test_a_notebook_gives_the_rows_of_threads_and_accepts_an_edit(tmp_path, on_t
 
 
 def test_only_the_code_of_a_module_may_be_edited(tmp_path):
-    def said(model, options):
+    def said(model, options, values=(1, 2)):
         (tmp_path / "model.py").write_text(model)
-        call = f"parallelz.sweep(model.f, {{'x': [1, 2]}}, cache='cache', n=1, {options})"
+        call = f"parallelz.sweep(model.f, {{'x': {values}}}, cache='cache', n=1, {options})"
         return run_script(tmp_path, f"import model, parallelz\n{call}").stderr
 
     model = "N = 1\nmemo = {}\ndef f(x):\n    return memo.setdefault(x, N * x)\n"
@@ -124,9 +124,13 @@ def test_only_the_code_of_a_module_may_be_edited(tmp_path):
     assert "accept" not in said(model.replace("N = 1", "N = 10"), "compute=False")
     model += "def plot(): ...\n"
     accept = f"accept={word_in(said(model, 'compute=False'))}"
+    for _ in range(2):  # although the test fills the memo
+        assert "Found 2 of 2 results" in said(model, accept)
+    model += "def draw(): ...\n"
+    accept = f"accept={word_in(said(model, 'compute=False'))}"
     with pytest.raises(AssertionError, match=r"altered your program: the variable model\.memo"):
-        said(model, accept)
-    assert "Found 2 of 2 results" in said(model, accept)
+        said(model, accept, [1, 2, 3])
+    assert "Found 2 of 3 results" in said(model, accept, [1, 2, 3])
 
 
 @pytest.mark.posix(reason="signals")
