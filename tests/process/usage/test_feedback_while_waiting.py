@@ -108,7 +108,7 @@ def test_a_bar_gives_no_reason_while_its_task_or_an_earlier_stage_runs(lv, gate)
         first.wait(0.01)
     reasons = []
     for result in first, second:
-        progress = call_display._Progress(result, "")
+        progress = call_display._Progress(result, "", None)
         progress._ask()
         while progress._questions:
             result.wait(0.01)
