@@ -24,20 +24,69 @@ def test_a_seed_of_an_import_gives_the_numbers_of_the_program(tmp_path):
     strict_output_of(tmp_path, script, **MODULES)
 
 
-def test_a_map_warns_of_the_data_that_workers_have_drawn_anew(tmp_path):
+def test_a_map_is_refused_if_workers_have_drawn_its_numbers_anew(tmp_path):
     study = """
-        import random, types, numpy as np
+        import pathlib, random, types, numpy as np
         ORDER, W = {'train': random.sample(range(99), 9)}, np.random.rand(3)
         NET = types.SimpleNamespace(layer=np.random.rand(3))
+        POINTS = [(random.random(), 0) for _ in range(99)]
         NAME, GRID, UNUSED = f"in{random.random()}", np.arange(3), np.random.rand(3)
-        import pandas as pd
-        TABLE = pd.DataFrame({"x": np.random.rand(3)})
         def look(_):
-            return ORDER, W, NET, NAME, GRID, TABLE
+            pathlib.Path("ran").touch()
+            return ORDER, W, NET.layer, POINTS, NAME, GRID
+    """
+    modules = {
+        "source": "import numpy as np\nrng = np.random.default_rng()",
+        "taken": "from source import rng\nX = rng.normal(size=3)",
+        "tools": "import numpy as np\ndef make(): return np.random.default_rng().random(3)",
+        "helped": "import tools\nX = tools.make()",
+    }
+    script = """
+        import os, study, taken, helped
+        def late(_):
+            import helped
+            return helped.X
+        def attempt(function, run=parallelz.map):
+            try:
+                list(run(function, range(9), progress=False))
+            except parallelz.UnsafeMap as error:
+                print(str(error).partition("value of ")[2].partition(" than")[0])
+                return error
+        with parallelz.using(n=1):
+            attempt(late)
+            attempt(study.look)
+            attempt(study.look, parallelz.imap)
+            error = attempt(lambda _: taken.X)
+            assert "Set a seed in that module" in str(error) and not os.path.exists("ran")
+            (note,) = (each for each in error.__notes__ if "filterwarnings" in each)
+            exec(note[note.index("warnings.") :].removesuffix("."))
+            assert attempt(lambda _: taken.X) is None
+    """
+    of_study = "study.NET, study.ORDER, study.POINTS, study.W"
+    said = strict_output_of(tmp_path, script, study=study, **modules)
+    assert said.splitlines() == ["helped.X", of_study, of_study, "taken.X"]
+
+
+def test_other_differences_of_an_import_that_draws_only_get_a_warning(tmp_path):
+    study = """
+        import os, types, numpy as np, pandas as pd
+        TABLE = pd.DataFrame({"x": np.random.rand(3)})
+        ROUNDED = np.arange(3) * (1 + os.getpid() * 1e-13)
+        JOB = types.SimpleNamespace(id=np.random.rand(), weights=[1.5], idle=np.random.rand(3))
+        class Noise:
+            def __init__(self):
+                self.values, self.place = np.random.rand(9), 0
+            def __call__(self):
+                self.place += 1
+                return self.values[self.place]
+        noise = Noise()
+        def look(_):
+            return TABLE, ROUNDED, JOB.id, JOB.weights, noise()
     """
     script = "import parallelz, study\nparallelz.map(study.look, [0], context='spawn')"
     done = run_project(tmp_path, script, study=study)
-    assert "another value of study.NET, study.ORDER, study.TABLE, study.W than" in done.stderr
+    assert done.returncode == 0, done.stderr
+    assert "another value of study.JOB, study.ROUNDED, study.TABLE" in done.stderr
     assert "set a seed at the top of that module" in done.stderr
 
 

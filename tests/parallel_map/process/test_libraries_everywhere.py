@@ -262,6 +262,21 @@ def draw():
 """
 
 
+@pytest.mark.parametrize("name", extended("numba", "polars"))
+def test_the_seed_of_one_module_reaches_the_data_of_the_next(name, tmp_path):
+    needs(name)
+    (tmp_path / "tools.py").write_text(TOOLS.format(**GENERATORS[name]._asdict()))
+    (tmp_path / "model.py").write_text(MODEL)
+    (tmp_path / "study.py").write_text("import model, tools\nDATA = tools.draw()")
+    script = """
+import model, study
+def look(_):
+    return [model.DATA, study.DATA]
+print(json.dumps(attempt(look, context="spawn") == [look(0)] * 2))
+"""
+    assert output_of(ATTEMPTS + script, tmp_path)
+
+
 def test_each_generator_of_the_source_has_a_row():
     assert SEEDERS.keys() - GENERATORS.keys() == {"cupy"}  # it needs a GPU
 

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 
 from parallelz.serialize.fingerprints.live import may_be_secret
 from parallelz.serialize.fingerprints.written_places import Place, Step, place_of
-from parallelz.serialize.module_state.expected import _is_clock_reading
+from parallelz.serialize.module_state.expected import is_clock_reading
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.files import tree_of
 
@@ -165,7 +165,7 @@ def _may_be_content(name: str, value: object) -> bool:
         is_stream
         or value is os.environ
         or isinstance(value, ModuleType | PurePath)
-        or _is_clock_reading(value)
+        or is_clock_reading(value)
     )
 
 

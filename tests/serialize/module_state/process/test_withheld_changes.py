@@ -281,5 +281,5 @@ def test_a_view_does_not_pickle_data_that_no_task_names(run, monkeypatch):
 def test_a_small_number_is_no_clock_reading_after_a_long_sleep(monkeypatch):
     now_s = time.time()
     monkeypatch.setattr(expected.psutil.Process, "create_time", lambda _: now_s - 10**9)
-    assert not expected._is_clock_reading(0.5)
-    assert expected._is_clock_reading(time.monotonic())
+    assert not expected.is_clock_reading(0.5)
+    assert expected.is_clock_reading(time.monotonic())
