@@ -273,6 +273,26 @@ def test_a_tally_ties_no_item_to_another_s_file_and_displaces_no_table(run):
     assert {each[0] for each in run(READ + script)[0]} == {"9"}
 
 
+@changes_a_variable
+def test_a_list_that_grows_ties_only_tasks_that_it_has_saved_a_file(run):
+    script = """
+        def make(log, box):
+            def table():
+                if not box: box.append([read(0)])
+                return box[0][0]
+            def f(k):
+                log.append({'item': k})
+                return table() + read(k)
+            return f
+        f, items = make([], []), range(1, 6)"""
+    write("1", *range(6))
+    run(READ + script)
+    write("9", 0)
+    assert run(READ + script)[0] == ["91"] * 5
+    write("9", 2)
+    assert run(READ + script)[1] == 4
+
+
 HOLDERS = {
     "global": """
         kept = {'a': [Station(0), Station(1)]}

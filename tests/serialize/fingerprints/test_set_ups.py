@@ -50,6 +50,7 @@ def inputs_of(tmp_path, monkeypatch):
 
 FILLED = {
     "statement": CONNECT + "db.execute(f'create table t{config.N}(x)')\n" + QUERY,
+    "struct": "import struct\nrow = struct.Struct(config.N * 'd')\ndef f(k): return row.size",
     "cursor": CONNECT + "c = db.cursor()\nc.execute(f'create table t{config.N}(x)')\n" + QUERY,
     "filler": CONNECT + "def fill(): db.execute(f'select {config.N}')\nfill()\n" + QUERY,
     "maker": "def make(n=config.N): return sqlite3.connect('', timeout=n)\ndb = make()\n"

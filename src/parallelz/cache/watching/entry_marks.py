@@ -18,8 +18,8 @@ from types import SimpleNamespace, WrapperDescriptorType
 from typing import Any, NamedTuple
 
 from parallelz.serialize.modules.user_modules import is_own
-from parallelz.serialize.reducers.table import imported_class
 from parallelz.system.imports.places import ATOMS
+from parallelz.system.python.named_classes import imported
 
 SEARCHED_MAX = 5000
 """References behind one variable. Of the containers that do not fit, only the lengths count."""
@@ -32,6 +32,7 @@ class Marks(NamedTuple):
 
     atoms: list[int]  # the hashes of numbers and texts
     objects: list[int]  # the ids of all else, except for tuples
+    length: int  # of a list; 0 for any other value
     is_whole: bool
 
 
@@ -56,10 +57,11 @@ def marks_of(value: object, seen: set[int]) -> Marks:
             atoms += (hash((key, len(each))) for key, each in large.items())
             holders, is_whole = [each for each in holders if id(each) not in large], False
         if room < 0:
-            return Marks(atoms, objects, is_whole=False)
+            is_whole = False
+            break
         level = _inside(holders)
         room -= len(level)
-    return Marks(atoms, objects, is_whole)
+    return Marks(atoms, objects, len(value) if type(value) is list else 0, is_whole)
 
 
 def _those(values: list[Any], is_wanted: Callable[[type], bool]) -> list[Any]:
@@ -92,7 +94,7 @@ def _inside(holders: list[Any]) -> list[Any]:
 
 
 def _is_atom(kind: type) -> bool:
-    return kind in ATOMS or issubclass(kind, imported_class("numpy", "number") or ())
+    return kind in ATOMS or issubclass(kind, imported("numpy.number"))
 
 
 def _is_container(kind: Any) -> bool:  # noqa: ANN401 - any class

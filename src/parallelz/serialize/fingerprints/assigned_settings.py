@@ -115,6 +115,8 @@ def _imports_of(node: ast.AST) -> Iterator[tuple[str, str]]:
         case ast.ImportFrom(str(module), names, 0):
             for each in names:
                 yield each.asname or each.name, f"{module}.{each.name}".removesuffix(".*")
+        case _:
+            pass
 
 
 def _targets_of(node: ast.AST) -> list[ast.expr]:

@@ -18,9 +18,9 @@ from typing import Any, NamedTuple
 
 from parallelz.serialize.fingerprints.live import may_be_secret
 from parallelz.serialize.fingerprints.written_places import Place, Step, place_of
-from parallelz.serialize.module_state.expected import is_clock_reading
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.files import tree_of
+from parallelz.system.machine.clock_readings import is_clock_reading
 
 # Other texts are mostly paths, addresses, tokens and ids, which would repeat all items.
 _WORD_OR_NUMBER = re.compile(r"[A-Za-z_-]+|[-+]?\d{0,6}(\.\d*)?([eE][-+]?\d+)?")
@@ -236,4 +236,6 @@ def _constants_in(text: str) -> dict[str, object]:
                     found[name] = ast.literal_eval(value)
                 except ValueError, TypeError:  # it is computed
                     continue
+            case _:
+                pass
     return found
