@@ -136,11 +136,14 @@ def test_rows_from_two_states_of_a_file_get_a_warning(
     assert [row["result"] for row in rows_in(cache)] == [100, 200, 300]
 
 
-def test_an_entry_names_the_plain_constants_of_a_partial(sweep, cache):
+def test_an_entry_names_the_plain_constants_of_a_partial(sweep, cache, monkeypatch):
+    monkeypatch.setenv("DB_PASSWORD", "sesame2")
     constants = {
         "rate": np.float64(0.5),
         "data": Path("a"),
         "pwd": "sesame",
+        "db": "sesame2",
+        "password": 1234,
         "note": "a b",
         "w": [1],
     }

@@ -30,3 +30,12 @@ def test_what_entries_share_is_read_once():
 
 def test_a_dict_whose_keys_cannot_be_printed_is_no_config():
     assert configs_among({"the global variable 'FACTORS'": {10**5000: [2, 5]}}) == {}
+
+
+def test_a_short_list_has_the_same_digests_whether_entries_share_it_or_not():
+    layers = [8, 8]
+    shared, apart = (
+        digests_of(configs_among({"the global variable 'C'": {"a": layers, "b": each}}), {})
+        for each in (layers, [*layers])
+    )
+    assert shared == apart

@@ -862,7 +862,8 @@ def test_half_a_record_costs_one_item(service, script, cached_map):
     get = script("")["get"]
     answers = cached_map(get, "abc", n=1)
     [log] = Path("cache").rglob("*.log")
-    log.with_name("cut.log").write_bytes(log.read_bytes()[:-3])
+    data = log.read_bytes()
+    log.with_name("cut.log").write_bytes(data[: data.rindex(b"/c None")])
     log.unlink()
     assert (cached_map(get, "abc"), service.paid) == (answers, 4)
 
