@@ -26,7 +26,12 @@ from parallelz.serialize.by_value.named_functions import FUNCTIONS, give_names
 from parallelz.serialize.by_value.walk import ATOMS, attributes_of_class, walk
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.conditions import dependent
-from parallelz.serialize.functions.whole_script import ClassConstant, bringing, naming
+from parallelz.serialize.functions.whole_script import (
+    ClassConstant,
+    bringing,
+    constant_at,
+    naming,
+)
 from parallelz.serialize.map_data.shared_values import objects_in
 from parallelz.serialize.map_data.sharing import has_stand_ins, is_stand_in
 from parallelz.serialize.modules.script import script_globals
@@ -37,6 +42,7 @@ _DEPTH_MAX = 8
 _CONTAINERS = (list, tuple, set, frozenset, dict)
 _VIEWS = map(type, ({0: 0}.keys(), {0: 0}.values(), {0: 0}.items()))
 _COLLECTIONS = frozenset([set, frozenset, dict, *_VIEWS])
+_DEFAULTS = ("__defaults__", "__kwdefaults__")
 _CONSTRUCTORS = ("__new__", "__init__", "__post_init__")  # they have run in the program
 
 
@@ -108,27 +114,34 @@ class ItemCode:
         return {name: members for name, members in found.items() if members}
 
     @cached_property
-    def _constants(self) -> list[ClassConstant]:
+    def _all_reached(self) -> list[object]:
+        return [*self._reached, *walk(self._function, lambda data: [type(data)])]
+
+    @cached_property
+    def _attributes(self) -> list[tuple[type, str, Any]]:
+        """Those of the script's classes that tasks can reach."""
+        classes: list[Any] = [*self.found, *self._all_reached]
+        bases = {
+            k: None for each in classes if issubclass(type(each), type) for k in each.__mro__
+        }
+        own = (each for each in bases if is_code_by_value(each))
+        return [(kind, *each) for kind in own for each in attributes_of_class(kind).items()]
+
+    @cached_property
+    def _words(self) -> set[str]:
+        functions = (each for each in self._all_reached if type(each) is FunctionType)
+        return {word for each in functions for word in facts_of(each.__code__).words}
+
+    @cached_property
+    def _constants(self) -> Members:
         """The mutable attributes of classes that the function or the items' code names."""
-        reached = [*self._reached, *walk(self._function, lambda data: [type(data)])]
-        classes = (k for k in (*self.found, *reached) if issubclass(type(k), type))
-        bases: set[type] = {base for each in classes for base in each.__mro__}  # type: ignore[attr-defined]
-        constants = [
-            (kind, name, value)
-            for kind in bases
-            if is_code_by_value(kind)
-            for name, value in attributes_of_class(kind).items()
-            if _may_be_constant(kind, name, value)
-        ]
-        functions = (each for each in reached if type(each) is FunctionType)
-        words = constants and {*chain(*(facts_of(k.__code__).words for k in functions))}
-        named = (each for each in constants if each[1] in words)
-        return sorted(named, key=lambda each: (each[0].__qualname__, each[1]))
+        found = (each for each in self._attributes if _may_be_constant(*each))
+        return by_id([value for _, name, value in found if name in self._words])
 
     @cached_property
     def members(self) -> Members:
         """The mutable objects that an item must not hold unless the function brings them."""
-        members = by_id([value for *_, value in self._constants])
+        members = self._constants.copy()
         for each in self._members.values():
             members |= each
         return members
@@ -150,8 +163,27 @@ class ItemCode:
             return Held([], [], partials)
         with comparing(None):
             held = members_among(copied, self.members.keys())
-        names = [name for name, members in self._members.items() if overlap(members, held)]
-        return Held(names, [k for k in self._constants if id(k[2]) in held], partials)
+        return Held(*self._connected(held), partials) if held else Held([], [], partials)
+
+    def _connected(self, copied: Members) -> tuple[list[str], list[ClassConstant]]:
+        """Return the globals and constants that overlap what a task gets a copy of.
+
+        Their other objects are copied, too. If ``ICE`` alone were replaced by the item's copy,
+        a task would not find it in ``PHASES = (ICE, STEAM)``.
+        """
+        places = [(kind, name, "") for kind, name, k in self._attributes if _is_data(name, k)]
+        places = [each for each in places if each[1] in self._words]
+        places += ((kind, name, k) for kind, name, _ in self._attributes for k in _DEFAULTS)
+        with comparing(None):
+            waiting: dict[Any, Members] = {k: _members_in(constant_at(*k)) for k in places}
+        waiting |= self._members
+        found = []
+        while more := [key for key, members in waiting.items() if overlap(members, copied)]:
+            found += more
+            for key in more:
+                copied |= waiting.pop(key)
+        names = [each for each in found if type(each) is str]
+        return names, [(*k, constant_at(*k)) for k in found if type(k) is tuple]
 
 
 def members_among(items: list[object], ids: Set[int]) -> Members:
@@ -192,8 +224,11 @@ def _members_in(value: object) -> Members:
 def _may_be_constant(kind: type, name: str, value: object) -> bool:
     is_default = name in vars(kind).get("__dataclass_fields__", ())  # each object has its own
     of_value: type = type(value)
-    is_data = is_mutable(of_value) and not hasattr(of_value, "__get__")
-    return is_data and not (is_default or name.startswith("__"))
+    return is_mutable(of_value) and _is_data(name, value) and not is_default
+
+
+def _is_data(name: str, value: object) -> bool:
+    return not (name.startswith("__") or hasattr(type(value), "__get__"))
 
 
 def _methods_of(code: Any) -> Iterator[object]:  # noqa: ANN401 - a function or class
