@@ -14,6 +14,7 @@ from collections.abc import Callable, Hashable
 from typing import Any, TypeGuard, cast
 
 from parallelz.errors import SerializationError
+from parallelz.serialize.reducers.errors import reduce_error
 from parallelz.serialize.reducers.shared import is_handle, reduce_handle
 
 OS_ERRORS = [
@@ -183,4 +184,5 @@ def reduce_signal(number: signal.Signals) -> tuple[object, ...]:
     return getattr, (signal.Signals, number.name)
 
 
-NATIVE_REDUCERS = (reduce_long, reduce_os_error, reduce_signal, reduce_structure)
+NATIVE_REDUCERS = (reduce_error, reduce_long, reduce_os_error, reduce_signal, reduce_structure)
+"""The keys of the cache are made without these."""
