@@ -11,7 +11,7 @@ from parallelz.parallel_map.cluster.globals_notice import GlobalsNotice
     ("length", "pickling_s", "map_count", "is_told"),
     [
         (2**20, 0.8, 9, True),
-        (2**20, 0.3, 9, False),
+        (2**20, 0.8, 3, True),
         (2**20, 0.8, 2, False),
         (10, 0.8, 9, False),
     ],

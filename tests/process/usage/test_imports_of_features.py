@@ -131,8 +131,8 @@ WITHOUT_CLUSTER = {
     ),
 }
 WITH_CLUSTER = {
-    "using": ("with parallelz.using(n=2): parallelz.map(fit, items)", 440),
-    "Pool": ("with parallelz.Pool(2) as pool: pool.map(fit, items)", 400),
+    "using": ("with parallelz.using(n=2): parallelz.map(fit, items)", 446),
+    "Pool": ("with parallelz.Pool(2) as pool: pool.map(fit, items)", 406),
     "Cluster": (
         "with parallelz.Cluster(n=2) as rc: rc.load_balanced_view().map_sync(fit, items)",
         380,

@@ -7,11 +7,10 @@ from parallelz.serialize.functions.cache import large_globals_of
 from parallelz.serialize.functions.names import name_of
 
 MAP_COUNT_MIN = 3  # the first map on an engine must send the data in any case
-SHARE_MIN = 0.5
 
 
 class GlobalsNotice:
-    """Judges consecutive maps together, whenever they have taken `SLOW_S`."""
+    """Adds up the times of maps that have spent most of it on their function's pickle."""
 
     def __init__(self) -> None:
         self._count = 0
@@ -20,14 +19,14 @@ class GlobalsNotice:
         self._is_given = False
 
     def note_map(self, function: object, pickling_s: float, total_s: float) -> None:
-        """Record a map that has spent `pickling_s` on checking and pickling its function."""
+        """Record such a map; `pickling_s` includes the checks of its function for changes."""
         self._count += 1
         self._pickling_s += pickling_s
         self._total_s += total_s
         if self._is_given or self._count < MAP_COUNT_MIN or self._total_s < SLOW_S:
             return
         share = self._pickling_s / self._total_s
-        if share > SHARE_MIN and (names := large_globals_of(function)):
+        if names := large_globals_of(function):
             self._is_given = True
             say_once(
                 "large globals",
