@@ -19,8 +19,8 @@ from typing import NamedTuple
 from parallelz.ipython_shell import is_ipykernel, running_shell
 from parallelz.serialize.by_value import inherited
 from parallelz.serialize.modules.importer import importable
-from parallelz.serialize.reducers.shared import warners
 from parallelz.system.machine.libraries import flush_fortran, limit_loaded_libraries
+from parallelz.system.output.warn_user import warn_program
 from parallelz.system.processes.forks import open_descriptors, opened_at_fork
 from parallelz.system.python import internals
 from parallelz.system.unsharing.exit_handlers import run_exit_handlers
@@ -81,7 +81,7 @@ def begin_supervisor(
     if resources is not None:
         resources.begin_supervisor(heritage.substitute)
         if is_kernel:
-            leave_kernel(running_shell(), _warn)
+            leave_kernel(running_shell(), warn_program)
     is_captured = heritage.mode.fresh_workers
     has_own_streams = not is_captured and _has_own_streams()
     descriptors = open_descriptors() if forks_engines else set()
@@ -123,7 +123,7 @@ def begin_worker(alive_fd: int) -> None:
     """
     assert program is not None
     if program.resources is not None:
-        program.resources.begin_worker(_warn)
+        program.resources.begin_worker(warn_program)
     internals.become_worker(alive_fd)
 
 
@@ -138,11 +138,6 @@ def name_worker(number: int) -> None:
     internals.number_worker(number)
 
 
-def _warn(text: str) -> None:
-    for warn in warners:
-        warn(text)
-
-
 def finish_worker(*, is_of_map: bool = False) -> list[str]:
     """Run finalizers and wait for threads, as a worker of `multiprocessing` does at its end.
 
@@ -151,17 +146,17 @@ def finish_worker(*, is_of_map: bool = False) -> list[str]:
     of those.
     """
     if (opened := resources()) is not None:
-        opened.check_queues(_warn)  # first, because executors are stopped through queues
+        opened.check_queues(warn_program)  # first, because executors are stopped through queues
     internals.stop_executors()  # or the finalizers would wait for joblib's idle processes
     internals.finalize_worker()
     internals.join_threads()
     if program is not None and is_of_map:
-        run_exit_handlers(_warn)
+        run_exit_handlers(warn_program)
     elif program is not None:
         internals.run_exit_handlers()
     if is_of_map:
-        return finish_files(None if opened is None else opened.files, _warn)
+        return finish_files(None if opened is None else opened.files, warn_program)
     if opened is not None:
-        opened.files.end_worker(_warn)
+        opened.files.end_worker(warn_program)
     flush_fortran(only_stdout=True)
     return []

@@ -122,7 +122,7 @@ def test_a_tensor_is_shared_here_and_copied_with_a_warning_elsewhere(monkeypatch
     tensor = pytest.importorskip("torch").tensor([1j, 2j]).share_memory_()
     assert send(tensor.conj())().tolist() == [-1j, -2j]
     warnings = []
-    monkeypatch.setattr("parallelz.serialize.reducers.tensors.warners", [warnings.append])
+    monkeypatch.setattr("parallelz.system.output.warn_user.warners", [warnings.append])
     receive = send(tensor[1:])
     receive()[0] = 3
     assert (tensor.tolist(), warnings) == ([1j, 3], [])

@@ -22,10 +22,10 @@ from parallelz.protocol.messages import LiveOutput
 from parallelz.protocol.outputs import Outputs, Published
 from parallelz.safe_strings import sendable_text, text_of
 from parallelz.serialize import payload
-from parallelz.serialize.reducers.shared import warners
 from parallelz.system.output import log_relay
 from parallelz.system.output.last_words import quote
 from parallelz.system.output.streams import unbuffer_c_stdout
+from parallelz.system.output.warn_user import warners
 from parallelz.worker import lifecycle
 from parallelz.worker.output.cell_output import CellOutput
 from parallelz.worker.output.descriptors import CapturedDescriptor
