@@ -228,7 +228,8 @@ def _may_be_constant(kind: type, name: str, value: object) -> bool:
 
 
 def _is_data(name: str, value: object) -> bool:
-    return not (name.startswith("__") or hasattr(type(value), "__get__"))
+    is_descriptor = hasattr(type(value), "__get__") and type(value) is not partial
+    return not (is_descriptor or name.startswith("__"))
 
 
 def _methods_of(code: Any) -> Iterator[object]:  # noqa: ANN401 - a function or class
