@@ -17,7 +17,7 @@ from typing import Any
 
 from parallelz.serialize.bytecode import CONSTANT_LOADS
 from parallelz.serialize.reducers.arrays import array_type
-from parallelz.serialize.reducers.table import imported_class
+from parallelz.system.python.named_classes import imported_class
 
 _SAMPLES: list[Any] = [
     *([], (), range(0), "", b"", bytearray(), array.array("b"), deque(), set(), frozenset()),

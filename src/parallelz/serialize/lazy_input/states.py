@@ -27,7 +27,8 @@ from parallelz.serialize.inspection import is_sent_by_value
 from parallelz.serialize.payload import are_equal
 from parallelz.serialize.reducers.arrays import Array, array_type, is_private
 from parallelz.serialize.reducers.shared import home_of_handles, is_handle, reduce_shared_array
-from parallelz.serialize.reducers.table import Reducer, imported_class, reducers
+from parallelz.serialize.reducers.table import Reducer, reducers
+from parallelz.system.python.named_classes import imported_class
 from parallelz.system.signals.signal_errors import pass_on_signal_error
 
 Value = Any
