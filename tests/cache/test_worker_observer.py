@@ -12,6 +12,7 @@ import socket
 import sqlite3
 import threading
 import urllib.request
+import warnings
 import weakref
 import zipfile
 from collections.abc import Callable, Iterator
@@ -424,3 +425,13 @@ def test_marks_keep_nothing_alive(observer_of: Observe) -> None:
     after_quiet_tasks(observer_of(last=last), load)()
     model = weakref.ref(last.pop("model"))
     assert model() is None
+
+
+def test_values_without_a_hash_or_attributes_do_not_disturb_a_search() -> None:
+    class Proxy(dict[str, int]):
+        __dict__ = property(lambda _: 1 / 0)  # type: ignore[assignment]
+
+    numpy = pytest.importorskip("numpy")
+    with warnings.catch_warnings(action="ignore"):  # numpy deprecates a span without a unit
+        values = [numpy.timedelta64(1), numpy.float32(7), Proxy(a=8)]
+    assert {7, 8} <= {*entry_marks.marks_of(values, set()).atoms}

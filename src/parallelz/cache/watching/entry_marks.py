@@ -2,11 +2,12 @@
 
 Each entry gets a *mark*: the hash of a number or text, or the id of an object. Marks keep
 nothing alive, because a task may drop one model to have room for the next. This runs between
-tasks, so it reads a whole level at once with built-in loops, and runs none of the user's code.
+tasks, so it reads a whole level at once with built-in loops.
 """
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import threading
 from bisect import bisect
@@ -87,14 +88,18 @@ def _largest(containers: list[Any], room: int) -> dict[int, Any]:
 def _inside(holders: list[Any]) -> list[Any]:
     # Python makes an object's dict when it is first asked for, which would look like a load.
     for each in _those(holders, _has_attributes):
-        object.__getattribute__(each, "__dict__")
+        with contextlib.suppress(Exception):  # a proxy may define it as a property
+            object.__getattribute__(each, "__dict__")
     # The collector skips the keys of a dict if they are all strings.
     keys = map(list, map(dict.keys, _those(holders, lambda kind: issubclass(kind, dict))))
     return [*gc.get_referents(*holders), *chain.from_iterable(keys)]
 
 
 def _is_atom(kind: type) -> bool:
-    return kind in ATOMS or issubclass(kind, imported("numpy.number"))
+    if kind in ATOMS:
+        return True
+    # A `timedelta64` without a unit has no hash.
+    return issubclass(kind, imported("numpy.number")) and kind.__name__ != "timedelta64"
 
 
 def _is_container(kind: Any) -> bool:  # noqa: ANN401 - any class
