@@ -29,8 +29,13 @@ CONTAINERS = {
 """Each class, with a pattern for its methods that fill it, beyond those of Python's lists."""
 
 
+def filling_methods(value: object) -> frozenset[str]:
+    kind: type = type(value)
+    return _filling_methods(kind)
+
+
 @functools.lru_cache(maxsize=256)
-def filling_methods(kind: type) -> frozenset[str]:
+def _filling_methods(kind: type) -> frozenset[str]:
     patterns = [each for name, each in CONTAINERS.items() if issubclass(kind, imported(name))]
     return frozenset(
         name for each in patterns for name in dir(kind) if re.fullmatch(each, name)

@@ -53,7 +53,8 @@ def samples_of(
 
 
 def _sample(value: Any) -> list[complex]:  # noqa: ANN401 - any object
-    if type(value) is array_type():
+    kind: object = type(value)
+    if kind is array_type():
         is_of_file = bool(instances([value.base], "numpy.memmap"))  # tasks may be writing to it
         if is_of_file or value.dtype.kind not in "biufc":
             return []
