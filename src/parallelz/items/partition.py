@@ -35,6 +35,19 @@ def check_chunksize(chunksize: SupportsIndex) -> int:
     return size
 
 
+def check_max_outstanding(value: SupportsIndex | str) -> int | None:
+    """Return how many tasks of a lazy map may be pending: 0 for any, None for ``"auto"``."""
+    if isinstance(value, str) and value == "auto":
+        return None
+    count = integer_of(value)
+    if count is None or count < 0:
+        raise ValueError(
+            "max_outstanding must be 'auto', a count, or 0 for no limit, not"
+            f" {brief_repr(value)}"
+        )
+    return count
+
+
 def check_iterable(sequences: Sequence[object]) -> None:
     """Check that each input of a map is iterable, without starting to read it.
 

@@ -21,7 +21,7 @@ class CachedNeeds(CachedCalls):
         view = self._needs_view
         if view._is_lazy:
             (miss,) = missing
-            view._expect(self._first_item + miss.item, [miss.call[1]])
+            view._before_submit(self._first_item + miss.item, [miss.call[1]])
             return super()._submit_missing(missing)
         by_item = {each.item: each for each in missing}
         order = view._line_up(by_item)

@@ -67,10 +67,7 @@ class NeedsView(LoadBalancedView):
             memory = 1  # or the scheduler would let all tasks that reserve anything go first
         return replace(options, priority=priority, core_count=cores, memory_bytes=memory)
 
-    def _before_submit(self) -> Callable[[int, Sequence[Sequence[object]]], None]:
-        return self._expect
-
-    def _expect(self, first: int, rows: Sequence[Sequence[object]]) -> None:
+    def _before_submit(self, first: int, rows: Sequence[Sequence[object]]) -> None:
         """Find the needs of an `imap`'s next task. Its rows may end with a seed."""
         sequences: Sequence[Any] = self._call.sequences
         if not self._call.copy and are_in_memory(sequences):  # the rows have placeholders
