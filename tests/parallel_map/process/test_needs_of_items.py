@@ -301,6 +301,16 @@ def test_max_outstanding_asks_for_an_item_only_after_a_result(limit, ordered, tw
     assert seen[0] == 0
 
 
+def test_a_failed_result_among_the_items_spares_the_rest_of_its_chunk(block, block_client):
+    view = block_client.load_balanced_view()
+    items = [view.apply_async(operator.truediv, -4, each) for each in (1, 0, 2, 4)]
+    first, failed, *others = parallelz.map(
+        abs, items, chunksize=2, return_exceptions=True, priority=lambda _: 1, progress=False
+    )
+    assert [first, *others] == [4, 2, 1]
+    assert "ZeroDivisionError" in str(failed)
+
+
 def test_max_outstanding_holds_behind_a_slow_item_and_0_is_no_limit(two_workers):
     def count_read(limit):
         items = iter([0.3, *[0] * 99])

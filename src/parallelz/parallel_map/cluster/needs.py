@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.results.cancelling import cancel_soon
-from parallelz.client.results.map_results import AsyncMapResult, MapOptions
+from parallelz.client.results.map_results import AsyncMapResult, MapOptions, has_results
 from parallelz.client.results.task_group import TaskRef
 from parallelz.client.views.balanced import LoadBalancedView
 from parallelz.client.views.flags import checked_size_or_none
@@ -83,12 +84,15 @@ class NeedsView(LoadBalancedView):
     def _map(
         self, f: UserFunction, kind: int, sequences: Columns, size: int, how: MapOptions
     ) -> AsyncMapResult:
-        calls, lengths = [*calls_of(kind, sequences)], None
-        count, streams = len(calls), self._streams
-        if size > 1:
-            chunks = [*chunks_of_columns(sequences, size)]
+        chunks = [*chunks_of_columns(sequences, size)] if size > 1 else []
+        if how["return_exceptions"] and any(map(has_results, chain(*chunks))):
+            size = 1  # or one that fails would fail its whole chunk
+        if size == 1:
+            calls, lengths = [*calls_of(kind, sequences)], None
+        else:
             calls = [chunk_call(kind, each, how["return_exceptions"]) for each in chunks]
             lengths = [len(chunk[0]) for chunk in chunks]
+        count, streams = sum(lengths) if lengths else len(calls), self._streams
         facts = {"returns_exceptions": how["return_exceptions"], "axes": [*self._axes]}
         numbering = Numbering(self._connection.ledger, size, **facts)
         submit, places = self._submitter(), dict[int, TaskRef]()
