@@ -435,3 +435,24 @@ def test_values_without_a_hash_or_attributes_do_not_disturb_a_search() -> None:
     with warnings.catch_warnings(action="ignore"):  # numpy deprecates a span without a unit
         values = [numpy.timedelta64(1), numpy.float32(7), Proxy(a=8)]
     assert {7, 8} <= {*entry_marks.marks_of(values, set()).atoms}
+
+
+def test_a_search_that_is_put_off_keeps_no_item_and_serves_the_next_map(
+    observer_of: Observe,
+) -> None:
+    Path("b.txt").write_text("2")
+    state: dict[object, object] = dict.fromkeys(range(900))
+
+    def task(item: set[int]) -> None:
+        state["last"] = Path("b.txt" if item else "a.txt").read_text()
+
+    run = after_quiet_tasks(observer := observer_of(put_off=state), task)
+    for _ in range(leftovers.FIRST_SEARCHES_COUNT):
+        run(set())
+    item = weakref.ref(held := {1})
+    run(held)
+    del held
+    assert item() is None
+    observer.leave()
+    later = observer_of(put_off=state).wrap(lambda: state["last"], count_stops=lambda: 0)
+    assert (CONTENT, "b.txt") in report_of(later()).uses
