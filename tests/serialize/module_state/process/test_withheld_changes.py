@@ -7,10 +7,11 @@ import time
 from textwrap import dedent
 
 import helpers_module_scripts
+import psutil
 import pytest
 
-from parallelz.serialize.module_state import expected
 from parallelz.serialize.module_state.packing import Packer
+from parallelz.system.machine import clock_readings
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -280,6 +281,6 @@ def test_a_view_does_not_pickle_data_that_no_task_names(run, monkeypatch):
 
 def test_a_small_number_is_no_clock_reading_after_a_long_sleep(monkeypatch):
     now_s = time.time()
-    monkeypatch.setattr(expected.psutil.Process, "create_time", lambda _: now_s - 10**9)
-    assert not expected.is_clock_reading(0.5)
-    assert expected.is_clock_reading(time.monotonic())
+    monkeypatch.setattr(psutil.Process, "create_time", lambda _: now_s - 10**9)
+    assert not clock_readings.is_clock_reading(0.5)
+    assert clock_readings.is_clock_reading(time.monotonic())
