@@ -96,7 +96,7 @@ class _ShortRepr(reprlib.Repr):
         if "\n" in text:  # a table or an array
             shape = getattr(value, "shape", None)
             return f"<{type(value).__name__}{f' {shape}' if type(shape) is tuple else ''}>"
-        return _without_middle(text, _ARGUMENT_LENGTH_MAX)
+        return without_middle(text, _ARGUMENT_LENGTH_MAX)
 
 
 def arguments_text(arguments: Sequence[object]) -> str:
@@ -109,10 +109,10 @@ def arguments_text(arguments: Sequence[object]) -> str:
         text = ", ".join(map(_ShortRepr().repr, arguments))
     except Exception:  # noqa: BLE001 - the user's objects may fail in any way
         return ""
-    return printable(_without_middle(text, 3 * _ARGUMENT_LENGTH_MAX))
+    return printable(without_middle(text, 3 * _ARGUMENT_LENGTH_MAX))
 
 
-def _without_middle(text: str, length_max: int) -> str:
+def without_middle(text: str, length_max: int) -> str:
     half = length_max // 2
     return text if len(text) <= length_max else f"{text[:half]}...{text[-half:]}"
 

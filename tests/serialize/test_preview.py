@@ -12,7 +12,12 @@ import pytest
 
 from parallelz.serialize.inputs import TaskInput
 from parallelz.serialize.payload import CHUNK, PLAIN, dump
-from parallelz.serialize.preview import LENGTH_MAX, describe_call, describe_value
+from parallelz.serialize.preview import (
+    LENGTH_MAX,
+    describe_call,
+    describe_items,
+    describe_value,
+)
 from parallelz.serialize.reducers.files import reduce_open_file
 
 
@@ -76,6 +81,38 @@ def test_arguments_have_names() -> None:
     assert describe_call(payload.data) == [("", "1"), ("", "'a'"), ("rate", "0.5")]
     payload = dump((CHUNK, ([1, 2],), {}))
     assert describe_call(payload.data) == [("items", "[1, 2]")]
+
+
+def line_of_item(column: object, offset: int) -> str:
+    payload = dump((CHUNK, (column,), {}))
+    frames = [bytes(buffer) for buffer in payload.buffers]  # type: ignore[arg-type]
+    return describe_items(payload.data, frames, [offset])[0]
+
+
+@pytest.mark.parametrize(
+    "array",
+    [
+        *(np.arange(5).astype(kind) for kind in ("i1", "u8", ">i4", "f2", "f8", "c16", "?")),
+        np.arange(100_000)[::-2],
+        np.array(["north", "é", "süd", ""]),
+        np.arange(12.0).reshape(4, 3),
+        np.asfortranarray(np.arange(12).reshape(4, 3)),
+    ],
+    ids=lambda array: f"{array.dtype}{array.shape}",
+)
+def test_an_item_of_an_array_shows_its_value(array: np.ndarray) -> None:
+    assert line_of_item(array, 2) == repr(array[2].tolist())
+
+
+def test_other_items_of_arrays_are_only_named() -> None:
+    assert line_of_item(np.zeros((3, 2, 2)), 1) == "item 1 of <array of f8, shape (3, 2, 2)>"
+    assert line_of_item(np.zeros(3, "M8[D]"), 1) == "item 1 of <array of M8, shape (3,)>"
+
+
+def test_long_values_of_a_cell_hide_no_others() -> None:
+    cell = {f"axis_{k}": f"{'/data' * 60}/{k}.csv" for k in range(30)}
+    line = line_of_item([cell], 0)
+    assert all(f"'axis_{k}': " in line and f"/{k}.csv'" in line for k in range(30))
 
 
 def test_results_of_other_tasks_are_named() -> None:

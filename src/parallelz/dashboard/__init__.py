@@ -7,6 +7,7 @@ results without unpickling them.
 
 `server` runs it, `app` answers the requests of the pages, and `access` authenticates them. The
 answers come from `live_state` (the present), `records` and `stream` (the past), and `failures`.
+`arguments` and `task_details` describe single tasks, and the failed items of chunks.
 The pages are in `pages/`: plain JavaScript modules that need neither a build step nor a
 network.
 """

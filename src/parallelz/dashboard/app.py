@@ -68,7 +68,9 @@ def make_app(cluster: WatchedCluster, watch: LiveState, access: Access) -> Starl
             request.query_params.get("group", ""),
             _number(request, "count") or FOUND_COUNT,
         ),
-        "task": lambda request: records.task(request.query_params.get("id", "")),
+        "task": lambda request: records.task(
+            request.query_params.get("id", ""), _number(request, "item")
+        ),
         "stacks": lambda request: watch.running(
             _number(request, "engine") or 0, request.query_params.get("id", "")
         ),

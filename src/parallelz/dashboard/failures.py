@@ -13,6 +13,7 @@ from parallelz.client.performance import failed_items
 from parallelz.client.wire.queries import Record
 from parallelz.dashboard import map_indices
 from parallelz.protocol.causes import MESSAGE_LENGTH_MAX, Cause, cause_in, group_failures
+from parallelz.protocol.states import LOST
 
 KEYS = (*map_indices.KEYS, *failed_items.KEYS, "engine_id", "host", "completed")
 EXAMPLES_COUNT_MAX = 5
@@ -38,6 +39,8 @@ class Failure(msgspec.Struct):
     host_count: int
     key: str
     has_items: bool  # some are items of chunks, not whole tasks
+    offset: int | None  # of the latest one in its chunk
+    lost_count: int  # those that may have run, although no engine is known
 
 
 def group(records: Iterable[Record]) -> list[Failure]:
@@ -81,4 +84,6 @@ def _failure(cause: Cause, records: list[Record]) -> Failure:
         len(hosts),
         _key_of(cause),
         any(record.get("offset") is not None for record in records),
+        latest.get("offset"),
+        sum(record["status"] == LOST for record in records),
     )

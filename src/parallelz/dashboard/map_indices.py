@@ -71,6 +71,13 @@ def places_in_maps(records: Sequence[Record], find: Find) -> dict[object, MapPos
     return places
 
 
+def place_of_item(chunk: MapPosition | None, offset: int | None) -> MapPosition | None:
+    """Return the position of one item of a chunk; that of the chunk if `offset` is None."""
+    if chunk is None or offset is None:
+        return chunk
+    return MapPosition(chunk.item + offset, 1) if chunk.chunksize else None
+
+
 def cell_of(record: Record, place: MapPosition | None) -> str:
     """Return the names that a single cell of a sweep has on its named axes, or else ""."""
     items = options.items if (options := options_from(record)) else None

@@ -10,7 +10,8 @@ import contextlib
 import re
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+import unicodedata
+from collections.abc import Mapping, Sequence
 from functools import cache, partial
 from itertools import islice
 from typing import cast
@@ -25,32 +26,29 @@ from parallelz.client.performance.remote_history import RemoteEndedTasks, Remote
 from parallelz.client.state import Story, story, why
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.queries import Record, ask_recorder, ask_state, known_records
+from parallelz.dashboard.arguments import ArgumentLines
 from parallelz.dashboard.failures import KEYS, Failure, group, members
 from parallelz.dashboard.live_state import LiveState, WatchedCluster
-from parallelz.dashboard.map_indices import MapPosition, cell_of, places_in_maps
+from parallelz.dashboard.map_indices import cell_of, place_of_item, places_in_maps
 from parallelz.dashboard.stream import COLUMNS, TASKS_KEPT_MAX, TaskStream
+from parallelz.dashboard.task_details import details_of
 from parallelz.errors import ParallelzError, RemoteError
 from parallelz.ids import Digest, TaskId
 from parallelz.launch import cluster_file
 from parallelz.protocol.answers import StoryLine
 from parallelz.protocol.first_errors import FAILED_ITEM, failed_items_in
-from parallelz.protocol.messages import TaskOptions
 from parallelz.protocol.states import FAILED, WAITING, step_text
-from parallelz.serialize.preview import Pickled, describe_call, describe_items, describe_value
+from parallelz.serialize.preview import Pickled
 from parallelz.store.interface import RecordedRun, StoreError
 from parallelz.store.query import LARGE_KEYS, USUAL_KEYS
-from parallelz.store.restored import frames_in
 from parallelz.store.rows import PENDING
 from parallelz.store.sqlite.reader import EndedTasks, SqliteReader
-from parallelz.system.output.terminal_lines import as_shown
 
 FOUND_COUNT = 200
 ENDED = "ended"  # the last state in the story of a task
 SUBMITTED = "submitted"
 FAILURES_COUNT_MAX = 20_000
 ASKED_COUNT_MAX = 20_000  # tasks in one query to a recorder, which does nothing else then
-LISTED_BYTES_MAX = 64 * 1024  # of the arguments of a task in a list
-ITEMS_SHOWN_MAX = 100  # failed ones, on the page of their chunk
 FOUND_KEYS = (
     *("msg_id", "name", "label", "status", "submitted", "started", "completed", "engine_id"),
     *("host", "error", "retries", "traceback"),
@@ -72,6 +70,7 @@ class Records:
         self._cluster = cluster
         self._watch = watch
         self._lock = threading.Lock()
+        self._arguments = ArgumentLines(self._function)
         self._streams: dict[tuple[object, ...], TaskStream] = {}  # by run and source
         self._recorded_life = ""  # see `LiveState.life`
 
@@ -187,11 +186,11 @@ class Records:
             Return at most this many.
         """
         query: dict[str, object] = {}
-        if text := text.strip():
-            pattern = re.escape(text)
-            in_chunk = {"$exists": True, "$regex": f"(?i){FAILED_ITEM}[^\\n]*{pattern}"}
+        pattern = _pattern_of(text)
+        if text.strip():
+            in_chunk = {"$exists": True, "$regex": f"{FAILED_ITEM}[^\\n]*{pattern}"}
             query["$or"] = [
-                *({key: {"$regex": f"(?i){pattern}"}} for key in SEARCHED_KEYS),
+                *({key: {"$regex": pattern}} for key in SEARCHED_KEYS),
                 {"traceback": in_chunk},
             ]
         if status == FAILED:
@@ -201,7 +200,7 @@ class Records:
         self.hasten()
         found = self._find(query, FOUND_KEYS, count, run)
         states = self._states([each["msg_id"] for each in found if each["status"] == PENDING])
-        return [_listed(each, states.get(each["msg_id"]), text) for each in found]
+        return [_listed(each, states.get(each["msg_id"]), pattern) for each in found]
 
     def _states(self, task_ids: list[TaskId]) -> dict[TaskId, str]:
         """Return which tasks are running, queued or waiting; the history cannot tell."""
@@ -225,15 +224,11 @@ class Records:
         records = members(self._failed(run), key)
         listed = records[:count]
         places = places_in_maps(listed, self._history().query)
-        arguments = self._arguments(listed)
+        lines = self._arguments.of(listed, self._history().query)
         tasks = []
-        for record in listed:
-            task_id, offset = record["msg_id"], record["offset"]
-            place = _place_of_item(places.get(task_id), offset)
-            more = {
-                "cell": cell_of(record, place),
-                "arguments": arguments.get((task_id, offset)),
-            }
+        for record, line in zip(listed, lines, strict=True):
+            place = place_of_item(places.get(record["msg_id"]), record["offset"])
+            more = {"cell": cell_of(record, place), "arguments": line}
             shown = {k: v for k, v in record.items() if k not in (*LARGE_KEYS, "traceback")}
             tasks.append({**shown, **more, "place": place})
         return {"count": len(records), "tasks": tasks}
@@ -244,26 +239,6 @@ class Records:
         found = self._find(HAS_FAILURES, KEYS, FAILURES_COUNT_MAX, run)
         parts = ([*islice(failures_in(each), FAILURES_COUNT_MAX)] for each in found)
         return [*islice((each for part in parts for each in part[::-1]), FAILURES_COUNT_MAX)]
-
-    def _arguments(self, failures: Sequence[Record]) -> dict[tuple[object, int | None], str]:
-        """Return the small arguments of failures as a line each, by task id and offset."""
-        offsets: dict[object, list[int | None]] = {}
-        for each in failures:
-            offsets.setdefault(each["msg_id"], []).append(each["offset"])
-        query = {"msg_id": {"$in": [*offsets]}, "payload_bytes": {"$lte": LISTED_BYTES_MAX}}
-        keys = ("digest", "payload", "payload_frames")
-        function = cache(self._function)
-        lines: dict[tuple[object, int | None], str] = {}
-        found: list[Record] = self._history().query(query, keys) if offsets else []
-        for record in found:
-            data, frames = record["payload"] or b"", frames_in(record["payload_frames"])
-            if data or frames:
-                wanted = offsets[task_id := record["msg_id"]]
-                texts = describe_items(
-                    data, frames, wanted, partial(function, record["digest"])
-                )
-                lines |= {(task_id, k): text for k, text in zip(wanted, texts, strict=True)}
-        return lines
 
     def _function(self, digest: Digest | None) -> Pickled | None:
         """Return a task's pickled function, which names the classes of its arguments."""
@@ -306,12 +281,12 @@ class Records:
 
     # -- one task --------------------------------------------------------------------------
 
-    def task(self, task_id: str) -> dict[str, object] | None:
+    def task(self, task_id: str, offset: int | None = None) -> dict[str, object] | None:
         """Return the data for the page about one task, or None if the task is unknown.
 
         Besides its record from the history, this has ``story``, the steps that it went through,
         ``why``, the controller's explanation of its state, and ``place``, its position in its
-        map.
+        map. `offset` chooses one of the failed items of a chunk.
         """
         connection = self._watch.connection()
         record = self._record(connection, TaskId(task_id))
@@ -326,11 +301,12 @@ class Records:
             steps.insert(0, StoryLine(ago_s, "", SUBMITTED, "", None))
         lines = [{**msgspec.to_builtins(step), "text": step_text(step)} for step in steps]
         more = {"story": lines, "why": cause}
+        if record is None or record["status"] == PENDING:
+            more["state"] = self._states([TaskId(task_id)]).get(TaskId(task_id), "")
         if record is not None:
             place = places_in_maps([record], self._history().query).get(task_id)
-            shown = _legible(record, partial(self._function, record["digest"]))
-            shown |= _failed_items(record, place)
-            return {**shown, **more, "place": place, "cell": cell_of(record, place)}
+            function = cache(partial(self._function, record["digest"]))
+            return details_of(record, place, offset, function) | more
         if not steps:
             return None
         # The cluster keeps no history.
@@ -353,50 +329,25 @@ def _begins_late(first: StoryLine) -> bool:
     return first.start == WAITING and first.cause != SUBMITTED
 
 
-def _listed(record: Record, state: str | None, text: str) -> Record:
-    """Return a task for the search page. Of a chunk's errors, prefer one with `text`."""
+def _pattern_of(text: str) -> str:
+    """Return a pattern for a text as a page shows it: with any white space, and any accents.
+
+    A page joins spaces and lines, and an accented letter may be one character or several.
+    """
+
+    def of_letter(letter: str) -> str:
+        parts = unicodedata.normalize("NFD", letter)
+        return re.escape(letter) if parts == letter else f"(?:{letter}|{re.escape(parts)})"
+
+    words = unicodedata.normalize("NFC", text).split()
+    return "(?i:" + r"\s+".join("".join(map(of_letter, word)) for word in words) + ")"
+
+
+def _listed(record: Record, state: str | None, pattern: str) -> Record:
+    """Return a task for the search page. Of a chunk's errors, prefer one that matches."""
     shown = {**record, "state": state, "traceback": None}
     if record["status"] == "ok" and (errors := failed_items_in(record["traceback"] or "")):
-        lines = [f"{each.ename}: {each.evalue}" for each in errors]
-        line = next((each for each in lines if text.lower() in each.lower()), lines[0])
-        shown |= {"error": line, "failed_count": len(errors)}
-    return shown
-
-
-def _place_of_item(chunk: MapPosition | None, offset: int | None) -> MapPosition | None:
-    if chunk is None or offset is None:
-        return chunk
-    return MapPosition(chunk.item + offset, 1) if chunk.chunksize else None
-
-
-def _failed_items(record: Record, place: MapPosition | None) -> dict[str, object]:
-    """Return the errors among the results of a chunk, for the page about it."""
-    if record["status"] != "ok" or not (errors := failed_items_in(record["traceback"] or "")):
-        return {}
-    listed = [
-        (_place_of_item(place, each.item), f"{each.ename}: {each.evalue}")
-        for each in errors[:ITEMS_SHOWN_MAX]
-    ]
-    return {"failed_count": len(errors), "failed": listed, "traceback": errors[0].traceback}
-
-
-def _legible(record: Record, function: Callable[[], Pickled | None]) -> dict[str, object]:
-    """Return a task's record for display, with its arguments and result described as text.
-
-    The pickles are not loaded for that, because loading one could run code.
-    """
-    shown = {key: value for key, value in record.items() if key not in LARGE_KEYS}
-    options = record["options"]
-    inputs = msgspec.msgpack.decode(options, type=TaskOptions).inputs if options else []
-    shown["inputs"] = inputs
-    data, frames = record["payload"] or b"", frames_in(record["payload_frames"])
-    if data or frames:
-        shown["arguments"] = describe_call(data, frames, inputs, function)
-    data, frames = record["data"] or b"", frames_in(record["frames"])
-    if record["status"] == "ok" and (data or frames):
-        shown["result"] = describe_value(data, frames)
-    for kind in ("stdout", "stderr"):
-        if isinstance(text := shown.get(kind), str):
-            shown[kind] = as_shown(text)
-    shown.pop("execute_result", None)
+        lines = {each.item: f"{each.ename}: {each.evalue}" for each in errors}
+        offset = next((k for k in lines if re.search(pattern, lines[k])), errors[0].item)
+        shown |= {"error": lines[offset], "offset": offset, "failed_count": len(errors)}
     return shown

@@ -14,17 +14,20 @@ import decimal
 import io
 import pickle
 import struct
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Buffer, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
+from parallelz.safe_strings import without_middle
 from parallelz.serialize.inputs import take
 from parallelz.serialize.payload import ACTOR, CHUNK, JOINT, PLAIN, SEEDED, pickle_in
+from parallelz.serialize.preview_arrays import item_of_array
 from parallelz.serialize.writable_arrays import WRITABLE
 
 ITEMS_COUNT_MAX = 20  # of each container
 TEXT_LENGTH_MAX = 500  # of each string
 LENGTH_MAX = 4000  # of a description
-LINE_LENGTH_MAX = 200  # of the arguments in a list of tasks
+LINE_LENGTH_MAX = 200  # of one argument, or one value of a cell, in a list of tasks
+FIELDS_COUNT_MAX = 100  # of a dict in such a list, because the last axis of a cell varies most
 DEPTH_MAX = 6
 
 Pickled = tuple[bytes, Sequence[bytes]]
@@ -37,6 +40,16 @@ _ERRORS = (
     *(pickle.UnpicklingError, struct.error, EOFError, RecursionError, MemoryError),
     *(ValueError, TypeError, AttributeError, LookupError, ArithmeticError),
 )
+
+_ARRAYS = ("_make_array", "_make_writable_numpy_array")
+_KINDS = {  # objects whose content is not shown, by the names that make them
+    "_make_series": "Series",
+    "_make_dataframe": "DataFrame",
+    "SharedValue": "a value that several items share",
+    **dict.fromkeys(
+        ["_make_function", "_make_skeleton_class", "_builtin_type"], "function or class"
+    ),
+}
 
 _PLAIN = {  # harmless, whatever their arguments are
     ("builtins", "complex"): complex,
@@ -58,6 +71,8 @@ class Thing:
     ----------
     name
         Name of the function or class.
+    members
+        The values of an enumeration by their names, if the pickle has them.
     given
         The arguments of the call that created the object.
     state
@@ -65,6 +80,7 @@ class Thing:
     """
 
     name = ""
+    members: Mapping[str, object] = {}
     state: object = None
     given: tuple[object, ...]
 
@@ -114,8 +130,10 @@ class _Reader(pickle.Unpickler):
             self._things[key] = _class_named(name)
         return self._things[key]
 
-    def _made_class(self, _id: str, _make: object, made_of: Sequence[object]) -> type:
-        return _class_named(made_of[1])
+    def _made_class(self, _id: str, make: object, made_of: Sequence[object]) -> type:
+        is_enum = getattr(make, "name", "") == "_make_skeleton_enum"
+        members = made_of[3] if is_enum and isinstance(made_of[3], dict) else {}
+        return _class_named(made_of[1], members=members)
 
     def _bring(self, digest: bytes, data: bytes) -> None:
         self._brought[digest] = data
@@ -151,8 +169,10 @@ _OWN = {
 }
 
 
-def _class_named(name: object) -> type:
-    return type("Thing", (Thing,), {"name": name if isinstance(name, str) else "object"})
+def _class_named(name: object, **more: object) -> type:
+    return type(
+        "Thing", (Thing,), {"name": name if isinstance(name, str) else "object", **more}
+    )
 
 
 def _classes_in(function: Pickled | None) -> dict[bytes, bytes]:
@@ -210,16 +230,49 @@ def describe_items(
         own = [each for each in arguments if each[0] != "<stream>"]
         if offset is not None:
             own = [("", _item(value, offset)) for name, value in own if name == "items"]
-        texts = (f"{name}{'=' * bool(name)}{_text(value, DEPTH_MAX)}" for name, value in own)
-        lines.append(_clipped(", ".join(texts), LINE_LENGTH_MAX))
+        texts = (f"{name}{'=' * bool(name)}{_argument_text(value)}" for name, value in own)
+        lines.append(_clipped(", ".join(texts), LENGTH_MAX))
     return lines
 
 
+def _argument_text(value: object) -> str:
+    """Shorten each value of a dict by itself, so that none hides those after it."""
+    if not isinstance(value, dict) or len(value) > FIELDS_COUNT_MAX:
+        return without_middle(_text(value, DEPTH_MAX), LINE_LENGTH_MAX)
+    length_max = min(LINE_LENGTH_MAX, LENGTH_MAX // (2 * len(value) + 1))
+    fields = (
+        ": ".join(without_middle(_text(each, DEPTH_MAX - 1), length_max) for each in pair)
+        for pair in value.items()
+    )
+    return f"{{{', '.join(fields)}}}"
+
+
+def traceback_of_item(data: bytes, frames: Sequence[bytes], offset: int) -> str:
+    """Return the traceback of an error among the results of a chunk, or "" if none is there."""
+    match _item(_read(data, frames)[0], offset):
+        case Thing(name="FailedItem", given=(Thing(given=(_, _, str(traceback), *_)), _)):
+            return traceback
+        case _:
+            return ""
+
+
 def _item(column: object, offset: int) -> object:
-    if isinstance(column, list | tuple | range):
-        with contextlib.suppress(IndexError):
-            return column[offset]
+    with contextlib.suppress(*_ERRORS):
+        match column:
+            case list() | tuple() | range():
+                return column[offset]
+            case Thing(name=name, given=(Buffer() as memory, dtype, tuple(shape), str(order))):
+                if name in _ARRAYS:
+                    return item_of_array(memory, _name_of_dtype(dtype), shape, order, offset)
     return _class_named(f"item {offset} of {_text(column, 1)}")
+
+
+def _name_of_dtype(dtype: object) -> str:
+    match dtype:
+        case Thing(given=(str(kind), *_), state=(_, str(byte_order), *_)):
+            return byte_order + kind
+        case _:
+            return str(dtype)
 
 
 def _arguments_in(value: object, trouble: str) -> tuple[list[tuple[str, object]], str]:
@@ -290,15 +343,15 @@ def _text(value: object, depth: int) -> str:
 
 def _thing_text(thing: Thing, depth: int) -> str:
     match thing.name, thing.given:
-        case (("_make_array" | "_make_writable_numpy_array"), (_, dtype, tuple(shape), *_)):
+        case name, (_, dtype, tuple(shape), *_) if name in _ARRAYS:
             kind = dtype.given[0] if isinstance(dtype, Thing) and dtype.given else dtype
             return f"<array of {str(kind).lstrip('<|')}, shape {shape}>"
+        case name, (value,) if member := _member_with(thing.members, value):
+            return f"{name}.{member}"
         case "FailedItem", (Thing(given=(str(error), str(message), *_)), _):
             return f"<{_clipped(f'{error}: {message}', LINE_LENGTH_MAX)}>"
-        case (("_make_dataframe" | "_make_series"), _):
-            return "<Series>" if thing.name == "_make_series" else "<DataFrame>"
-        case (("_make_function" | "_make_skeleton_class" | "_builtin_type"), _):
-            return "<function or class>"
+        case name, _ if name in _KINDS:
+            return f"<{_KINDS[name]}>"
         case (("_reconstruct" | "__newobj__" | "_reconstructor"), (type() as kind, *_)):
             return f"<{_text(kind, 0)}>"
         case name, given if given and depth:
@@ -307,6 +360,13 @@ def _thing_text(thing: Thing, depth: int) -> str:
             return f"{name}({', '.join(_some(fields, depth, are_named=True))})"
         case name, _:
             return f"<{name}>"
+
+
+def _member_with(members: Mapping[str, object], value: object) -> str:
+    """Return the name of the member of an enumeration that has this value, or ""."""
+    if not members or not isinstance(value, int | float | str | bytes):
+        return ""
+    return next((name for name, each in members.items() if each == value), "")
 
 
 def _fields_in(state: object) -> dict[str, object]:

@@ -145,7 +145,7 @@ def check_places(rc: Client, ask: Ask) -> None:
     assert len(rc.db_query({"status": "failed", "name": "sqrt"})) == 5
     (group,) = (each for each in ask("failures") if each["function"] == "sqrt")
     tasks = ask("failed", group=group["key"])["tasks"]
-    assert [task["place"] for task in tasks] == [[1, 1], [3, 1], None, [3, 2], [2, 1]]
+    assert [task["place"] for task in tasks] == [[1, 1], [3, 1], None, [4, 1], [2, 1]]
     assert ask("task", id=tasks[1]["msg_id"])["place"] == [3, 1]
     rc.purge_hub_results(rc.db_query({"name": "sqrt"}, ["msg_id"])[0]["msg_id"])
     assert ask("task", id=tasks[1]["msg_id"])["place"] is None  # rather than a wrong one

@@ -156,7 +156,7 @@ def test_a_chunk_that_an_error_ends_has_one_failure(rc: Client, seen: Seen) -> N
     assert result.exception() is not None
     (bar,) = seen.bars("maps", "ended")
     assert (bar["total"], bar["done"], bar["failed"], bar["aborted"]) == (15, 12, 1, 2)
-    assert [task["place"] for task in seen.failed("ended")] == [(0, 10)]
+    assert [task["place"] for task in seen.failed("ended")] == [(7, 1)]
 
     assert rc.resubmit(result.msg_ids[0]).exception() is not None
     assert seen.failed("ended")[-1]["place"] is None
@@ -211,8 +211,9 @@ def test_cells_and_arguments_have_their_names(rc: Client, seen: Seen) -> None:
     with parallelz.using(rc), pytest.warns(parallelz.ParallelzWarning, match="cells failed"):
         parallelz.sweep(train, grid, return_exceptions=True)
     tasks = seen.failed("train")
-    assert [(k["place"][0], k["cell"]) for k in tasks] == [(n, "model='weak'") for n in (1, 3)]
-    assert tasks[0]["arguments"] == "{'band': Band(2), 'model': Model(strength=1), 'size': 5}"
+    cell = "model='weak', band='RED'"
+    assert [(k["place"][0], k["cell"]) for k in tasks] == [(1, cell), (3, cell)]
+    assert tasks[0]["arguments"] == "{'band': Band.RED, 'model': Model(strength=1), 'size': 5}"
 
     single = rc.load_balanced_view().apply_async(train, 1, Model(1), band=train)
     assert single.exception() is not None

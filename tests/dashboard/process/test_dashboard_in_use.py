@@ -233,6 +233,7 @@ def test_a_running_task_is_found_and_shows_its_output_so_far(
     output = "document.querySelector('pre.output')"
     page.wait_for(f"{output}?.textContent === 'step one\\n'")
     running_s = time.monotonic()
+    assert page.run("document.querySelector('.badge').textContent") == "running"
     page.run(f"getSelection().setBaseAndExtent({output}.firstChild, 5, {output}.firstChild, 8)")
     more.touch()
     page.wait_for(f"{output}.textContent === 'step one\\nstep two\\n'")
@@ -319,6 +320,11 @@ def test_a_task_keeps_its_output_when_its_cluster_stops(page: Page, tmp_path: Pa
         page.wait_for("!document.querySelector('.text[role=status]')?.textContent")
         assert "line 99" in page.text()
         page.keep_picture("stopped")
+        address = page.run("location.href")
+        page.go("about:blank")
+        page.wait_for("location.href === 'about:blank'")
+        page.go(address)
+        page.wait_for_text("line 99")
         page.go("about:blank")
         page.wait_for("location.href === 'about:blank'")
     assert all("Failed to load resource" in problem for problem in page.problems())

@@ -24,7 +24,15 @@ from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.queries import Record
 from parallelz.options.values import size_text
 from parallelz.protocol.messages import EngineInfo
-from parallelz.protocol.states import ABORTED, DONE, FAILED, UNFINISHED, is_failure, state_of
+from parallelz.protocol.states import (
+    ABORTED,
+    DONE,
+    FAILED,
+    LOST,
+    UNFINISHED,
+    is_failure,
+    state_of,
+)
 from parallelz.safe_strings import clip, counted, runtime_text, span_text
 from parallelz.system.imports.installations import may_name_site_folder
 from parallelz.system.python.packages import canonical_name, package_listing, versions_in
@@ -86,7 +94,8 @@ def report_about(
     `is_own` says that this process submitted the tasks, so its imported packages are listed.
     """
     day = datetime.fromtimestamp(run.start_s).astimezone() if run.tasks else None
-    title = f"Run of {day.day} {day:%B %Y, %H:%M %Z}" if day else "No task has run"
+    empty = "No task is known to have run" if _lost_count(run) else "No task has run"
+    title = f"Run of {day.day} {day:%B %Y, %H:%M %Z}" if day else empty
     return html_page(title, "".join(_parts(run, engines, is_own=is_own)), STYLE)
 
 
@@ -97,6 +106,11 @@ def _parts(run: PastRun, engines: Iterable[EngineInfo], *, is_own: bool) -> Iter
             " <code>ipclusterz timeline run.html</code> reports on all of them.</p>"
         )
     yield _facts(run)
+    if lost_count := _lost_count(run):
+        yield (
+            f"<p>Of the failures, {lost_count:,} got lost with their cluster or controller."
+            " They may have run, partly or to the end.</p>"
+        )
     if run.tasks:
         found = "".join(f"<li>{html.escape(text)}</li>" for text in findings(run))
         yield f"<h2>What made it longer</h2><ul>{found}</ul>" if found else ""
@@ -109,6 +123,10 @@ def _parts(run: PastRun, engines: Iterable[EngineInfo], *, is_own: bool) -> Iter
         yield f"<h2>Longest tasks</h2>{_table(map(_task_row, slowest))}"
         yield f"<h2>Engines</h2>{_table(_engine_rows(run))}"
     yield f"<h2>Versions</h2>{_table(_version_rows(engines, is_own=is_own))}"
+
+
+def _lost_count(run: PastRun) -> int:
+    return sum(each["status"] == LOST for group in run.failures for each in group)
 
 
 def _facts(run: PastRun) -> str:

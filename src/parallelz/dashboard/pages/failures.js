@@ -36,9 +36,9 @@ function item(failure) {
     h(
       "div",
       {},
-      h("h2", {}, h("a", { href: link("task", { id: latest }) }, failure.function)),
+      h("h2", {}, h("a", { href: link("task", { id: latest, item: failure.offset }) }, failure.function)),
       h("p", { class: "error" }, `${failure.error}${failure.cause ? `: ${failure.cause}` : ""}`),
-      h("p", { class: "quiet" }, where(failure), failure.last_s ? `, the last ${ago(failure.last_s)}` : ""),
+      h("p", { class: "quiet" }, where(failure), failure.last_s ? `${failure.lost_count ? ". Noticed" : ", the last"} ${ago(failure.last_s)}` : ""),
       h("p", {}, h("a", { class: "all", href: link("group", { group: failure.key }) }, failure.count > 1 ? `List all ${counted(failure.count, noun)}` : `List the ${noun}`)),
     ),
   );
@@ -46,6 +46,7 @@ function item(failure) {
 
 // Say whether it is always the same engine or host, which is often the cause.
 function where(failure) {
+  if (failure.lost_count) return `${failure.count > 1 ? "They" : "It"} may have run, partly or to the end`;
   if (!failure.engine_count) return "Before they ran";
   const [engine] = failure.engines;
   const [host] = failure.hosts;

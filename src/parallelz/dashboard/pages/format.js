@@ -13,6 +13,11 @@ export const counted = (number, noun) => `${count(number)} ${noun}${number === 1
 
 export const stateOf = (status) => STATES[status] ?? status;
 
+// A chunk that has errors among its results does not count as done.
+export const stateText = (task) => (task.failed_count ? `${counted(task.failed_count, "item")} failed` : task.state || stateOf(task.status));
+
+export const stateTone = (task) => `state ${task.failed_count ? "failed" : stateText(task)}`;
+
 // `place` is [index, number of items], or null for a task that is not part of a map.
 export function indexInMap(place) {
   if (!place) return "";

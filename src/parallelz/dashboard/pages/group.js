@@ -11,7 +11,7 @@ const COLUMNS = [
   { title: "Index in its map", text: (t) => indexInMap(t.place), isNumber: true, isOptional: true },
   { title: "Cell", text: (t) => t.cell, isOptional: true },
   { title: "Arguments", text: (t) => t.arguments, class: "text", isOptional: true },
-  { title: "Task", text: (t) => t.msg_id, link: (t) => link("task", { id: t.msg_id }), class: "id" },
+  { title: "Task", text: (t) => t.msg_id, link: (t) => link("task", { id: t.msg_id, item: t.offset }), class: "id" },
   { title: "Label", text: (t) => t.label, class: "label", isOptional: true },
   { title: "Submitted", text: (t) => time(t.submitted), isNumber: true },
   { title: "Failed", text: (t) => time(t.completed), isNumber: true },

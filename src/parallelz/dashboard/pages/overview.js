@@ -3,7 +3,7 @@
 import { h, show, withLinks } from "./dom.js";
 import { count, counted, rate, size, span } from "./format.js";
 import { link } from "./place.js";
-import { ProgressList } from "./progress.js";
+import { ProgressList, unfinished } from "./progress.js";
 import { Recent } from "./recent.js";
 import { Refused, ask } from "./server.js";
 import { FAILURES_COUNT_MAX, zoomFlames } from "./shared.js";
@@ -293,9 +293,16 @@ function remarksOn(seen, engines) {
       ),
     );
   }
-  if (Object.keys(seen.chunk_counts).length && seen.counts.queued + seen.counts.waiting) {
+  if (seen.counts.queued + seen.counts.waiting && hasUnfinishedChunks(seen)) {
     found.push(h("li", {}, "A chunk is queued as one task; once it has ended, each of its items counts."));
   }
   const more = found.length - REMARKS_MAX;
   return more > 0 ? [...found.slice(0, REMARKS_MAX), h("li", {}, `And ${count(more)} more.`)] : found;
+}
+
+// The progress counts items, and the queues count tasks.
+function hasUnfinishedChunks({ functions, counts, engines, chunk_counts }) {
+  const items = functions.reduce((sum, each) => sum + unfinished(each), 0);
+  const tasks = engines.reduce((sum, each) => sum + each.direct_count, counts.running + counts.queued + counts.waiting);
+  return Object.keys(chunk_counts).length > 0 && items > tasks;
 }

@@ -8,7 +8,7 @@ const IDLE_MAPS_MAX = 4; // of each function: maps that are queued, and as many 
 const FUNCTIONS_MAX = 12;
 const PARTS = ["done", "failed", "aborted", "running"];
 
-const unfinished = (each) => each.total - each.done - each.failed - each.aborted;
+export const unfinished = (each) => each.total - each.done - each.failed - each.aborted;
 
 export const runningFirst = (some) => [...some].sort((a, b) => !a.running - !b.running);
 

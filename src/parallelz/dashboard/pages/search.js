@@ -1,7 +1,7 @@
 // Finds tasks in the history, of all runs.
 
 import { h, notice } from "./dom.js";
-import { counted, span, stateOf, time } from "./format.js";
+import { span, stateOf, stateText, stateTone, time } from "./format.js";
 import { link, note, remember, remembered } from "./place.js";
 import { ask } from "./server.js";
 import { Table } from "./table.js";
@@ -15,14 +15,13 @@ const STATUSES = [
   ["aborted", "aborted"],
   ["unfinished", "unfinished"],
 ];
-const stateText = (t) => (t.failed_count ? `${counted(t.failed_count, "item")} failed` : t.state || stateOf(t.status));
 const COLUMNS = [
-  { title: "Function", text: (t) => t.name || "?", link: (t) => link("task", { id: t.msg_id }), class: "name" },
+  { title: "Function", text: (t) => t.name || "?", link: (t) => link("task", { id: t.msg_id, item: t.offset }), class: "name" },
   { title: "Label", text: (t) => t.label, class: "label" },
   { title: "Submitted", text: (t) => time(t.submitted), isNumber: true },
   { title: "Ran", text: (t) => (t.completed && t.started ? span(t.completed - t.started) : ""), isNumber: true },
   { title: "Engine", text: (t) => t.engine_id, hint: (t) => t.host ?? "", isNumber: true },
-  { title: "State", text: stateText, tone: (t) => `state ${t.failed_count ? "failed" : t.state || stateOf(t.status)}` },
+  { title: "State", text: stateText, tone: stateTone },
   { title: "Error", text: (t) => t.error, class: "text" },
 ];
 

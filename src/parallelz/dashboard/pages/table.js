@@ -10,6 +10,7 @@ import { h, show } from "./dom.js";
 
 const MANY = 100; // rows; fewer are always up to date
 const MARGIN = 20;
+const MARGIN_PX = 18; // the empty end of the last column
 
 export class Table {
   constructor(label, columns, keyOf, { sort = null, isDescending = false } = {}) {
@@ -27,7 +28,17 @@ export class Table {
       h("table", { "aria-label": label }, h("thead", {}, h("tr", {}, this.heads)), this.body),
     );
     this.mark();
+    this.hintAtMore();
     this.scrolled = () => this.update(this.rows);
+  }
+
+  // Narrow screens often show no scroll bar.
+  hintAtMore() {
+    const box = this.element;
+    const look = () => box.classList.toggle("goes-on", !box.scrollLeft && box.scrollWidth > box.clientWidth + MARGIN_PX);
+    const observer = new ResizeObserver(look);
+    for (const each of [box, box.firstChild]) observer.observe(each);
+    box.addEventListener("scroll", look, { passive: true });
   }
 
   head(column) {

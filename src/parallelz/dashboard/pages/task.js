@@ -1,20 +1,21 @@
 // Everything about one task.
 
 import { h, isAtEnd, notice, show, withLinks } from "./dom.js";
-import { count, counted, indexInMap, size, span, stateOf, time } from "./format.js";
+import { count, indexInMap, size, span, stateText, stateTone, time } from "./format.js";
 import { link } from "./place.js";
 import { ask } from "./server.js";
 
 export class Page {
   constructor(main, place) {
     this.id = place.get("id") ?? "";
+    this.item = place.get("item") ?? "";
     this.body = h("article");
     main.append(this.body);
   }
 
   async update() {
     if (this.isOver) return;
-    const task = await ask("task", { id: this.id });
+    const task = await ask("task", { id: this.id, item: this.item });
     if (!task) {
       show(this.body, notice(`There is no task ${this.id}. Its record may have been deleted.`));
       return;
@@ -23,7 +24,7 @@ export class Page {
     const engine = !this.isOver && /(?<!which) has been running on engine (\d+) for/.exec(task.why);
     // While a call holds the GIL, the engine cannot tell the output.
     this.running = { ...this.running, stack: "", ...(engine && (await ask("stacks", { engine: engine[1], id: this.id }))) };
-    // A task that is stopped with its cluster leaves no output in the history.
+    // A task that is lost with its controller leaves no output in the history.
     const shown = engine || !(task.stdout || task.stderr) ? { ...task, ...this.running } : task;
     const outputs = () => [...this.body.querySelectorAll("pre.output")];
     const scrolled = outputs().filter((pre) => !isAtEnd(pre));
@@ -32,13 +33,13 @@ export class Page {
   }
 
   parts(task) {
-    const how = stateOf(task.status);
     return [
-      h("h2", {}, task.name || "Task", " ", h("span", { class: `badge state ${how}` }, how)),
+      h("h2", {}, task.name || "Task", " ", h("span", { class: `badge ${stateTone(task)}` }, stateText(task))),
       h("p", { class: "id" }, task.msg_id),
       !this.isOver && h("p", { class: "text", role: "status" }, task.why),
       text("Where it is", task.stack),
-      this.error(task),
+      task.item ? failedItem(task.item) : this.error(task),
+      task.status === "lost" && notice("It may have run, partly or to the end. The history has neither its start nor its output."),
       failedItems(task),
       this.times(task),
       facts(task),
@@ -94,20 +95,37 @@ const text = (title, content, kind) => (content ? section(title, h("pre", { tabi
 
 const others = (ids) => ids.slice(0, 20).map((id) => [h("a", { href: link("task", { id }) }, id), " "]);
 
-function failedItems(task) {
-  if (!task.failed_count) return null;
-  const lines = task.failed.map(([place, error]) => h("li", { class: "error" }, place && `Item ${indexInMap(place)}: `, error));
-  const more = task.failed_count - lines.length;
+function failedItem(item) {
+  const trace = item.traceback.trim();
   return section(
-    `${counted(task.failed_count, "item")} failed`,
-    h("ul", {}, lines, more > 0 && h("li", {}, `and ${count(more)} more`)),
-    h("pre", { tabindex: "0" }, task.traceback.trim()),
+    item.place ? `Item ${indexInMap(item.place)} failed` : "An item failed",
+    h("p", { class: "error" }, item.error),
+    definitions([
+      ["Cell", item.cell],
+      ["Arguments", item.arguments],
+    ]),
+    trace ? h("pre", { tabindex: "0" }, trace) : notice("Its traceback is among the results of its chunk, which the history has not kept."),
   );
 }
 
+function failedItems(task) {
+  if (!(task.failed_count > 1)) return null;
+  const lines = task.failed.map(([item, place, error]) => {
+    const name = place ? `Item ${indexInMap(place)}` : `Item ${item} of this chunk`;
+    return h("li", { class: "error" }, item === task.item.offset ? name : h("a", { href: link("task", { id: task.msg_id, item }) }, name), `: ${error}`);
+  });
+  const more = task.failed_count - lines.length;
+  return section("All failed items of its chunk", h("ul", { class: "items" }, lines, more > 0 && h("li", {}, `and ${count(more)} more`)));
+}
+
+function definitions(rows) {
+  const known = rows.filter(([, value]) => value && value.length !== 0);
+  return h("dl", { class: "facts" }, known.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
+}
+
 function facts(task) {
-  const rows = [
-    ["Index in its map", indexInMap(task.place)],
+  return definitions([
+    [task.item ? "Items of its chunk" : "Index in its map", indexInMap(task.place)],
     ["Cell", task.cell],
     ["Label", task.label],
     ["Tags", Object.entries(task.tags ?? {}).map(([name, value]) => `${name}=${value}`).join(", ")],
@@ -118,8 +136,7 @@ function facts(task) {
     ["Follows", task.follow?.length ? others(task.follow) : ""],
     ["Size of arguments", task.payload_bytes ? size(task.payload_bytes) : ""],
     ["Size of result", task.data_bytes ? size(task.data_bytes) : ""],
-  ].filter(([, value]) => value && value.length !== 0);
-  return h("dl", { class: "facts" }, rows.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
+  ]);
 }
 
 function story(task) {
