@@ -14,12 +14,12 @@ from parallelz.cache.entries import (
     Entries,
     FormerEntries,
     Located,
-    key_with_shared_data,
     read_located,
 )
 from parallelz.cache.log_files import Stored
 from parallelz.cache.messages import MissReasons, refusal_for
 from parallelz.cache.reading_notice import ReadingNotice
+from parallelz.cache.shelf import key_with_shared_data
 from parallelz.cache.storage import Cache, shelf_name
 from parallelz.cache.stored_items import Items
 from parallelz.errors import CannotCache
