@@ -6,9 +6,7 @@ from collections.abc import Iterable
 from functools import cached_property
 
 from parallelz.pitfalls.variable_uses import Use, uses_by
-from parallelz.serialize.by_value.walk import ATOMS
-from parallelz.serialize.module_state.reached import Reached
-from parallelz.serialize.reducers.arrays import array_type, number_types
+from parallelz.serialize.module_state.reached import Reached, may_lead_on
 
 
 class FunctionWalk:
@@ -26,14 +24,6 @@ class FunctionWalk:
         return uses_by(self.function)
 
     def reached_with(self, arguments: Iterable[object]) -> Reached:
-        """Also search some arguments, apart from numbers and arrays, which lead nowhere."""
-        leading = [*filter(_may_lead_on, arguments)]
+        """Also search some arguments of the function's calls."""
+        leading = [*filter(may_lead_on, arguments)]
         return Reached([self.function, *leading]) if leading else self.reached
-
-
-def _may_lead_on(value: object) -> bool:
-    kind = type(value)
-    if kind in ATOMS:
-        return False
-    array = array_type()
-    return array is None or not (kind is array or kind in number_types())
