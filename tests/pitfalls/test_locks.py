@@ -138,11 +138,11 @@ def test_reading_the_source_repeats_no_warning_of_the_compiler(action, function_
 def test_the_warning_says_how_to_silence_it(function_of):
     function = function_of("with lock: save(k)")
     with pytest.warns(CorrectnessWarning) as caught:
-        check_open_files(function, None)
+        check_open_files(FunctionWalk(function), None)
     advice = str(caught[0].message).rpartition("call ")[2]
     with warnings.catch_warnings(action="error"):
         exec(advice, {"warnings": warnings})
-        check_open_files(function, None)
+        check_open_files(FunctionWalk(function), None)
 
 
 @pytest.mark.parametrize("body", HARMLESS + SHARED)

@@ -7,8 +7,8 @@ from contextlib import ExitStack, contextmanager
 
 from parallelz.options.map_mode import FRESH_LOOP_MODE
 from parallelz.parallel_map.cluster.workers import Workers, serving
+from parallelz.parallel_map.destination import Destination
 from parallelz.parallel_map.fork_preparation import prepare_forks
-from parallelz.parallel_map.map_call import MapCall
 from parallelz.pitfalls.linter import check_open_files
 from parallelz.pool.forks import Forks
 from parallelz.pool.own_cluster import OwnCluster
@@ -19,11 +19,14 @@ from parallelz.warning_categories import CorrectnessWarning
 
 
 @contextmanager
-def forked_workers(call: MapCall, own: OwnCluster, started: ExitStack) -> Iterator[Workers]:
+def forked_workers(
+    destination: Destination, own: OwnCluster, started: ExitStack
+) -> Iterator[Workers]:
     """Start the cluster `own` as forks of the program, yield its engines, and then stop it.
 
     `started` holds the cluster's cleanup, which this takes over.
     """
+    call = destination.call
     roots = [call.f, *call.sequences]
     copies = call.copy or not are_in_memory(call.sequences)
     mode = FRESH_LOOP_MODE._replace(copies=copies)
@@ -34,7 +37,7 @@ def forked_workers(call: MapCall, own: OwnCluster, started: ExitStack) -> Iterat
     try:
         if forks.shares_by_guess:
             warn_user(SHARED_WARNING, CorrectnessWarning)
-        check_open_files(call.f, forks.resources)
+        check_open_files(destination.shared_state.walk, forks.resources)
         prepare_forks(call, forks.resources)
         own.start()
         with serving(own, started, forks.heritage) as workers:
