@@ -72,6 +72,11 @@ assert parallelz.map(gpu, [0]) == [2]
 def test_workers_keep_a_gpu_that_is_their_own(tmp_path):
     needs("torch")
     script = """
+with parallelz.Pool(1, torch.cuda.set_device, [2]) as pool:
+    assert pool.map(gpu, [0]) == [2]
+    torch.cuda.set_device(3)
+    assert pool.map(gpu, [0]) == [2], "the program has undone the initializer's choice"
+
 torch.cuda.set_device(1)
 with parallelz.using(n=1, gpus_per_engine=2):
     assert parallelz.map(gpu, [0]) == [0]
