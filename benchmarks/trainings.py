@@ -25,7 +25,9 @@ PLACES = {
     "on forks": "",
     "with the fake driver": """
 import os, fake_cuda
-os.environ.update(fake_cuda.install(pathlib.Path.cwd()))
+variables = fake_cuda.install(pathlib.Path.cwd())
+del variables["PYTHONPATH"]  # only the driver: torch is to compute on the CPU
+os.environ.update(variables)
 fake_cuda.driver()
 """,
 }

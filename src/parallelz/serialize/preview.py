@@ -264,6 +264,8 @@ def _item(column: object, offset: int) -> object:
             case Thing(name=name, given=(Buffer() as memory, dtype, tuple(shape), str(order))):
                 if name in _ARRAYS:
                     return item_of_array(memory, _name_of_dtype(dtype), shape, order, offset)
+            case _:
+                pass
     return _class_named(f"item {offset} of {_text(column, 1)}")
 
 
