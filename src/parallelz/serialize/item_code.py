@@ -26,6 +26,7 @@ from parallelz.serialize.by_value.named_functions import FUNCTIONS, give_names
 from parallelz.serialize.by_value.walk import ATOMS, attributes_of_class, walk
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.conditions import dependent
+from parallelz.serialize.functions.loans import RATIO_MIN
 from parallelz.serialize.functions.whole_script import (
     ClassConstant,
     bringing,
@@ -46,10 +47,11 @@ _DEFAULTS = ("__defaults__", "__kwdefaults__")
 _CONSTRUCTORS = ("__new__", "__init__", "__post_init__")  # they have run in the program
 
 
-def with_item_code(function: Any, columns: Iterable[Any]) -> Any:  # noqa: ANN401 - any callable
+def with_item_code(function: Any, columns: Iterable[Any], *, may_fork: bool = True) -> Any:  # noqa: ANN401 - any callable
     """Wrap a map's function so that it refers to what its items and their code both reach.
 
     Return the function itself if there is nothing of that kind. No iterator is read.
+    `may_fork` says whether the workers may have inherited the items' classes.
     """
     if not callable(function) or isinstance(function, dependent):  # engines need these bare
         return function
@@ -58,6 +60,10 @@ def with_item_code(function: Any, columns: Iterable[Any]) -> Any:  # noqa: ANN40
         return function
     code = ItemCode(function, items)
     names, constants, partials = code.held()
+    if not (may_fork or constants or len(code.members) >= RATIO_MIN):
+        # Each item then travels in one pickle with its class and these globals. That takes a
+        # quarter of the time of a joint call, unless there are enough objects for `loans`.
+        names = []
     held = by_id(of_classes(code.found, FUNCTIONS.__contains__))
     shared = _code_among((function, *code.globals.values()), held)
     if shared:
