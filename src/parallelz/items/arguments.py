@@ -101,7 +101,8 @@ def _lacks_parameters(function: Any, names: list[str]) -> bool:  # noqa: ANN401 
     if type(function) is MethodType:
         return _lacks_parameters(function.__func__, names)
     if type(function) is BuiltinFunctionType:
-        return {*re.findall(r"\w+", function.__text_signature__ or "")}.isdisjoint(names)
+        signature = getattr(function, "__text_signature__", None) or ""
+        return {*re.findall(r"\w+", signature)}.isdisjoint(names)
     is_plain = type(function) is FunctionType and not vars(function)  # such as `__wrapped__`
     return is_plain and {*function.__code__.co_varnames}.isdisjoint(names)
 

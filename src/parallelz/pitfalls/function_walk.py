@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import cached_property
 
 from parallelz.pitfalls.variable_uses import Use, uses_by
@@ -12,7 +12,7 @@ from parallelz.serialize.module_state.reached import Reached, may_lead_on
 class FunctionWalk:
     """The code and data of a function. It misses later changes, so it serves only one map."""
 
-    def __init__(self, function: object) -> None:
+    def __init__(self, function: Callable[..., object]) -> None:
         self.function = function
 
     @cached_property

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from parallelz.parallel_map.slow_maps import SLOW_S, say_once
 from parallelz.serialize.functions.cache import large_globals_of
 from parallelz.serialize.functions.names import name_of
@@ -18,7 +20,9 @@ class GlobalsNotice:
         self._total_s = 0.0
         self._is_given = False
 
-    def note_map(self, function: object, pickling_s: float, total_s: float) -> None:
+    def note_map(
+        self, function: Callable[..., object], pickling_s: float, total_s: float
+    ) -> None:
         """Record such a map; `pickling_s` includes the checks of its function for changes."""
         self._count += 1
         self._pickling_s += pickling_s

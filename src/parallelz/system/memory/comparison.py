@@ -30,7 +30,7 @@ def have_equal_bytes(one: memoryview, other: memoryview) -> bool:
 
 
 @contextmanager
-def _address_of(view: memoryview) -> Iterator[int]:
+def _address_of(view: memoryview) -> Iterator[int | None]:
     """Lend the address of a buffer; ctypes tells only those of writable ones."""
     exported = _PyBuffer()
     try:
