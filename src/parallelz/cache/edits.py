@@ -146,17 +146,16 @@ def _texts_of(before: Version, now: Version, label: str) -> list[str]:
 
 
 def _texts_of_entries(before: Version, now: Version, label: str) -> list[str]:
-    changes, texts = _changes_of_entries(before, now, label), []
-    if "gone" not in changes.values() and changes.keys() <= now.names.keys():
-        for entry_id, change in changes.items():
-            config, path = now.names[entry_id]
-            if change != "new":
-                texts.append(f"{config}{path} has changed")
-            else:
-                texts.append(
-                    f"{config} has the new entry {path}" if path else f"{config} is new"
-                )
-    return texts
+    changes = _changes_of_entries(before, now, label)
+    if "gone" in changes.values() or not changes.keys() <= now.names.keys():
+        return []
+    return [_text_of_entry(*now.names[k], change) for k, change in changes.items()]
+
+
+def _text_of_entry(config: str, path: str, change: _Change) -> str:
+    if change != "new":
+        return f"{config}{path} has changed"
+    return f"{config} has the new entry {path}" if path else f"{config} is new"
 
 
 def _changed(before: Version, now: Version) -> list[str]:

@@ -399,6 +399,11 @@ def without_additions(state: State, last_change_ns: int) -> State:
     return b"until %d %b" % (last_change_ns, state[0]), state[1]
 
 
+def allows_additions(state: State) -> bool:
+    """Return whether a state comes from `without_additions`."""
+    return bool(_UNTIL.fullmatch(state[0]))
+
+
 def only_size(state: State) -> State:
     """Return a state of the role `SIZE` without what `state_after_look` has added."""
     return state[0].partition(b" ")[0], b""
