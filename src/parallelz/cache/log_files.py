@@ -77,13 +77,12 @@ def pieces_of(key: bytes, data: bytes, frames: Sequence[Frame]) -> list[Frame]:
 
     They are a header with checksums, the `frames` and `data`; the content is not copied.
     """
-    body: list[Frame] = [data]
-    if frames:
-        views = [memoryview(frame).cast("B") for frame in frames]
-        body = [struct.pack(f"<{len(views)}Q", *map(len, views)), *views, data]
-        checked = _CHECKED.pack(_MAGIC, key, len(frames), sum(map(len, body)), _checksum(body))
-    else:
+    if not frames:
         checked = _CHECKED.pack(_MAGIC, key, 0, len(data), zlib.crc32(data))
+        return [checked + zlib.crc32(checked).to_bytes(4, "little"), data]
+    views = [memoryview(frame).cast("B") for frame in frames]
+    body: list[Frame] = [struct.pack(f"<{len(views)}Q", *map(len, views)), *views, data]
+    checked = _CHECKED.pack(_MAGIC, key, len(frames), sum(map(len, body)), _checksum(body))
     return [checked + zlib.crc32(checked).to_bytes(4, "little"), *body]
 
 
