@@ -263,3 +263,25 @@ def test_only_harmless_fills_are_cached(tmp_path):
     (tmp_path / "script.py").write_text(CACHED_FILLING)
     said = subprocess.check_output([sys.executable, "script.py"], cwd=tmp_path, text=True)
     assert said.split() == ["refused", "0"] * 4 + ["1", "1", "[]"]
+
+
+AGENTS = """
+import random, types, parallelz
+
+class Agent:
+    def step(self):
+        return world.rng.random()
+
+world = types.SimpleNamespace(rng=random.Random(1), agents=[Agent() for _ in range(4)])
+try:
+    print(parallelz.map(lambda agent: agent.step(), world.agents, n=1, progress=False))
+except parallelz.UnsafeMap as error:
+    print(error)
+"""
+
+
+def test_a_generator_in_the_global_that_holds_the_items_is_refused():
+    done = subprocess.run(
+        [sys.executable, "-c", AGENTS], capture_output=True, text=True, timeout=120, check=True
+    )
+    assert "several items have drawn from it" in done.stdout
