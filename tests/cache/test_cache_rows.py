@@ -144,12 +144,16 @@ def test_an_entry_names_the_plain_constants_of_a_partial(sweep, cache, monkeypat
         "pwd": "sesame",
         "db": "sesame2",
         "password": 1234,
+        "salt": "sesame3",
+        "pin": 482913,
+        "steps": 25_000,
         "note": "a b",
         "w": [1],
     }
     source = "def simulate(dataset, size, **more): return size"
     sweep({"size": [1]}, source, lambda f: functools.partial(f, "iris", **constants))
-    assert cache.list()[0].made_with.endswith(", dataset = 'iris', rate = 0.5, data = 'a'")
+    shown = ", dataset = 'iris', rate = 0.5, data = 'a', steps = 25000"
+    assert cache.list()[0].made_with.endswith(shown)
     ask = functools.partial(defined(source)["simulate"], "sesame", most=5)
     parallelz.map(ask, [1], cache=cache, context="threads", progress=False)
     assert cache.list()[0].made_with.endswith(", most = 5")
