@@ -93,6 +93,7 @@ WITHOUT_INPUTS = {
     "passing": "import time\nT = time.time()\nAPI_KEY = 'abc'.upper()\n"
     f"{CONNECT}db.execute('select ?, ?, ?', (T, API_KEY, str(config.PATH)))\n{QUERY}",
     "script": f"{CONNECT}{QUERY}if __name__ == '__main__': print(db, config.N)",
+    "printed": f"{CONNECT}print(db.total_changes, 'rows in', config.N, 's')\n{QUERY}",
     "plumbing": "import threading\nlimit = threading.Semaphore(config.N)\ndef f(k): limit",
 }
 

@@ -184,11 +184,16 @@ def _statements_behind(text: str, name: str) -> Iterator[_Statement]:
 
 @functools.lru_cache(maxsize=256)
 def _statements_in(text: str) -> list[_Statement]:
-    return [_statement_of(node) for node in tree_of(text).body if not _is_for_scripts(node)]
+    return [_statement_of(node) for node in tree_of(text).body if not _is_idle(node)]
 
 
-def _is_for_scripts(node: ast.stmt) -> bool:
-    return type(node) is ast.If and ast.unparse(node.test) == "__name__ == '__main__'"
+def _is_idle(node: ast.stmt) -> bool:
+    """Return whether a statement is only for scripts, or prints, as how long a step took."""
+    match node:
+        case ast.Expr(ast.Call(ast.Name("print"))):
+            return True
+        case _:
+            return type(node) is ast.If and ast.unparse(node.test) == "__name__ == '__main__'"
 
 
 def _statement_of(node: ast.stmt) -> _Statement:
