@@ -22,6 +22,7 @@ from typing import Any
 import pytest
 
 from parallelz.cache.watching import entry_marks, filled_properties, leftovers, observing
+from parallelz.cache.watching.file_events import Files
 from parallelz.cache.watching.observing import STOPPED_TEXT
 from parallelz.cache.watching.worker_observer import WorkerObserver
 from parallelz.serialize.fingerprints.agreement import (
@@ -456,3 +457,35 @@ def test_a_search_that_is_put_off_keeps_no_item_and_serves_the_next_map(
     observer.leave()
     later = observer_of(put_off=state).wrap(lambda: state["last"], count_stops=lambda: 0)
     assert (CONTENT, "b.txt") in report_of(later()).uses
+
+
+def test_a_file_still_counts_when_tasks_replace_its_data_with_a_copy(
+    observer_of: Observe,
+) -> None:
+    Path("item.txt").write_text("2")
+    copied: dict[str, Any] = {"table": None}
+    earlier: list[Any] = []
+
+    def table() -> Any:
+        return copied["table"] or bytearray(Path("a.txt").read_bytes())
+
+    def task() -> None:
+        earlier.append(table())  # so that no copy has the id of another
+        copied["table"] = earlier[-1].copy()
+        Path("item.txt").read_text()
+
+    run = after_quiet_tasks(observer_of(copied=copied), task)
+    assert all((CONTENT, "a.txt") in report_of(run()).uses for _ in range(5))
+
+
+@pytest.mark.linux(reason="other systems do not tell how a file is open")
+def test_a_lock_file_is_left_to_the_running_task_that_has_opened_it_too(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    ended, running = Files(), Files()
+    for each in ended, running:
+        each.written["gpu.lock"] = CONTENT
+    with Path("gpu.lock").open("w"):
+        assert not ended.unfinished_output((), [ended, running])
+        assert running.unfinished_output((), [running]) == "gpu.lock"
