@@ -16,7 +16,7 @@ from functools import partial
 from itertools import accumulate, chain, islice, pairwise, starmap, zip_longest
 from typing import Any, NamedTuple, TypeGuard, cast
 
-from parallelz.system.python.named_classes import imported
+from parallelz.system.python.named_classes import imported, names_of_bases
 
 _END = object()
 
@@ -152,12 +152,7 @@ def kind_of(candidate: object) -> Kind | None:
     """
     if getattr(candidate, "ndim", 1) == 0:
         return None  # a single value
-    for base in type(candidate).__mro__:
-        package = str(base.__module__).partition(".")[0]
-        found = _KINDS.get(f"{package}.{base.__name__}")
-        if found is not None:
-            return found
-    return None
+    return next((_KINDS[k] for k in names_of_bases(type(candidate)) if k in _KINDS), None)
 
 
 def _dealt_order(parts: Sequence[Item]) -> list[int]:
