@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import os
 import re
 import zlib
 from pathlib import Path
@@ -20,6 +21,8 @@ def read_list(name: str) -> set[str]:
 
 
 SMOKE, SLOW, LONG = read_list("smoke"), read_list("slow"), read_list("long")
+ALWAYS = read_list("always")
+TURN = int(os.environ.get("PARALLELZ_CI_TURN", 0))  # which quarter of the long tests is spared
 SMOKE_FILES = {TESTS.parent / entry.partition("::")[0] for entry in SMOKE}
 
 
@@ -62,7 +65,7 @@ def add_markers(test: pytest.Item) -> None:
     names = {test.nodeid, function, function.partition("::")[0]}
     if names & SLOW:
         test.add_marker("slow")
-    if names & LONG and zlib.crc32(test.nodeid.encode()) % 4:
+    if names & LONG and not names & ALWAYS and (zlib.crc32(test.nodeid.encode()) + TURN) % 4:
         test.add_marker("long")
     markers = {marker.name for marker in test.iter_markers()}
     if markers & {"service", "extended"}:
