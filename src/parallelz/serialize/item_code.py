@@ -183,13 +183,13 @@ class ItemCode:
         with comparing(None):
             waiting: dict[Any, Members] = {k: _members_in(constant_at(*k)) for k in places}
         waiting |= self._members
-        found = []
+        found: list[Any] = []
         while more := [key for key, members in waiting.items() if overlap(members, copied)]:
             found += more
             for key in more:
                 copied |= waiting.pop(key)
         names = [each for each in found if type(each) is str]
-        return names, [(*k, constant_at(*k)) for k in found if type(k) is tuple]
+        return names, [(*k, constant_at(*k)) for k in places if k in found]
 
 
 def members_among(items: list[object], ids: Set[int]) -> Members:
