@@ -69,6 +69,11 @@ def test_the_input_of_a_native_object_counts(inputs_of, form):
     assert first == same != other
 
 
+def test_a_word_with_a_short_number_is_an_input_but_an_id_is_not(inputs_of):
+    assert not inputs_of(FILLED["object"], N="job48213")
+    assert inputs_of(FILLED["object"], N="rk4") != inputs_of(FILLED["object"], N="rk2")
+
+
 def test_the_input_counts_if_another_module_imports_the_object(inputs_of):
     assert [*inputs_of("db = sqlite3.connect('', timeout=config.N)", reader=QUERY, N=1)] == [
         "N"

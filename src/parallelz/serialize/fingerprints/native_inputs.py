@@ -23,7 +23,9 @@ from parallelz.serialize.modules.files import tree_of
 from parallelz.system.machine.clock_readings import is_clock_reading
 
 # Other texts are mostly paths, addresses, tokens and ids, which would repeat all items.
-_WORD_OR_NUMBER = re.compile(r"[A-Za-z_-]+|[-+]?\d{0,6}(\.\d*)?([eE][-+]?\d+)?")
+_WORD_OR_NUMBER = re.compile(
+    r"[A-Za-z_-]++\d{0,2}[A-Za-z_-]*|[-+]?\d{0,6}(\.\d*)?([eE][-+]?\d+)?"
+)
 _DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 
 Variable = tuple[str, str]
