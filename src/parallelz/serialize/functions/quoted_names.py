@@ -19,6 +19,8 @@ _EXPRESSION = re.compile(r"[-+*/%<>&|~]|[=!]=|\w\(")
 _FORMULA = re.compile(r"~(?!/)|\w\(| \+ ")
 _READ_FORMULAS = frozenset(["patsy", "formulaic", "formulae"])
 _READ_SQL = frozenset(["duckdb", "_duckdb", "pandasql"])
+PACKAGES = {*_READ_FORMULAS, *_READ_SQL, "numexpr", "polars"}
+"""All that `QuotedNames` asks about."""
 
 
 class QuotedNames:
