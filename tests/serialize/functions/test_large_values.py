@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from parallelz.ids import Digest
+from parallelz.serialize.functions import large_values
 from parallelz.serialize.functions.large_values import REMEMBERED_COUNT_MAX, LargeValues
 from parallelz.serialize.payload import Payload, are_equal, dump
 
@@ -37,3 +38,19 @@ def test_buffers_differ_in_any_byte(nbytes) -> None:
         other[place] = 1
         assert not are_equal(first, other)
         other.append(0)  # no export of it is left
+
+
+def test_a_changed_global_gets_a_new_name_without_a_hash(monkeypatch) -> None:
+    copies: dict[Digest, Payload] = {}
+    values = LargeValues(copies.get)
+    value = [0]
+
+    def send():
+        sent = values.of_global(value, dump(value))
+        copies[sent.digest] = sent.payload
+        return sent.digest
+
+    first = send()
+    monkeypatch.delattr(large_values, "_digest_of")
+    value[0] = 1
+    assert first != send() == send()

@@ -8,6 +8,7 @@ fraction of the time of a digest.
 from __future__ import annotations
 
 import hashlib
+import os
 from collections.abc import Callable
 
 from parallelz.errors import SerializationError
@@ -42,7 +43,11 @@ class LargeValues:
     def of_global(self, value: object, pickled: Payload) -> Definition:
         """Return a large global's pickle with its digest; reuse the sent one if it is equal."""
         key = ("data", id(value))
-        return self._unchanged(key, pickled) or self._new(key, pickled)
+        if (unchanged := self._unchanged(key, pickled)) is not None:
+            return unchanged
+        # A global that has changed will hardly equal an earlier one, so spare the hash.
+        digest = Digest(os.urandom(DIGEST_SIZE)) if self._has_copy(key) else None
+        return self._new(key, pickled, digest)
 
     def of_frames(self, frames: Payload) -> Definition:
         """Return a group of a large pickle's buffers with its digest; reuse an equal one.
@@ -66,7 +71,7 @@ class LargeValues:
         keeping a copy is useless.
         """
         key = (ARGUMENT, id(value))
-        if (digest := self._sent.get(key)) is None or self._copy_of(digest) is None:
+        if not self._has_copy(key):
             return self._new(key, pickled)
         return self._unchanged(key, pickled)
 
@@ -77,6 +82,10 @@ class LargeValues:
         with the old one's pickle, and seem to have changed since it was sent.
         """
         self._sent.pop((ARGUMENT, id(value)), None)
+
+    def _has_copy(self, key: tuple[str, int]) -> bool:
+        digest = self._sent.get(key)
+        return digest is not None and self._copy_of(digest) is not None
 
     def _unchanged(self, key: tuple[str, int], pickled: Payload) -> Definition | None:
         digest = self._sent.get(key)
@@ -89,8 +98,10 @@ class LargeValues:
         self._sent.put(key, digest)
         return Definition(digest, key[0], copy)
 
-    def _new(self, key: tuple[str, int], pickled: Payload) -> Definition:
-        digest = _digest_of(pickled)
+    def _new(
+        self, key: tuple[str, int], pickled: Payload, digest: Digest | None = None
+    ) -> Definition:
+        digest = digest or _digest_of(pickled)
         self._sent.put(key, digest)
         return Definition(digest, key[0], pickled)
 
