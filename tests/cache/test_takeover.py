@@ -90,6 +90,17 @@ def test_a_kill_or_a_full_disk_leaves_all_or_nothing(
     assert outcomes == {0, count}
 
 
+def test_a_batch_that_is_dropped_during_the_listing_does_not_count(tmp_path, monkeypatch):
+    cache = filled(Cache(tmp_path))
+    take(cache, "copy")
+    shelf = opened(cache, NEW)
+    (log,) = shelf.present_logs()
+    mark = log.name.removesuffix(".log").rpartition("_")[2] + takeover.PENDING
+    listdir = os.listdir
+    monkeypatch.setattr(os, "listdir", lambda path: [*listdir(path), mark])  # renamed since
+    assert shelf.present_logs() == []
+
+
 def test_a_copy_needs_room_but_never_deletes_its_source(tmp_path):
     filled(Cache(tmp_path))
     with pytest.raises(OSError, match="exceed the limit"):
