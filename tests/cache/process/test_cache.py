@@ -239,8 +239,10 @@ def test_a_full_disk_gives_one_warning(lv, tmp_path, monkeypatch, is_bare):
 def test_a_result_that_cannot_be_loaded_keeps_no_other_out_of_the_cache(cached_map, tmp_path):
     source = """
         class Refusal(Exception):
-            def __init__(self, code, reason):  # pickle passes only one argument
+            def __init__(self, code, reason):
                 super().__init__(reason)
+            def __reduce__(self):  # it lacks an argument
+                return Refusal, self.args
         def look_up(number):
             return Refusal(404, "unknown") if number % 20 == 10 else number
     """

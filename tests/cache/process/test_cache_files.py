@@ -22,6 +22,7 @@ from helpers_variants import BARE, extended
 
 import parallelz
 from parallelz import Cache, Client, PerformanceWarning
+from parallelz.cache import messages
 from parallelz.cache.watching.file_events import HASHED_BYTES_MAX
 from parallelz.client.cache import surroundings
 from parallelz.serialize.fingerprints import uses
@@ -86,6 +87,7 @@ class BareProject(Project):
         self._monkeypatch.chdir(folder)
 
     def _map(self, f, items):
+        messages._map_counts.clear()  # each stands for a new run, which prints its line
         with redirect_stderr(io.StringIO()) as said:
             values = parallelz.map(f, items, n=2, cache="cache", progress=False)
         found = re.search(r"Found (\d+) of", said.getvalue())

@@ -14,6 +14,7 @@ from helpers_projects import strict_output_of
 from helpers_skips import needs
 
 import parallelz
+from parallelz.cache import messages
 
 pytestmark = [pytest.mark.process, pytest.mark.forks, pytest.mark.usefixtures("no_cluster")]
 
@@ -35,6 +36,7 @@ def run(request, tmp_path, monkeypatch):
     def run(source):
         names = {"__name__": "__main__"}
         exec(compile(textwrap.dedent(source), "script.py", "exec", dont_inherit=True), names)
+        messages._map_counts.clear()  # each stands for a new run, which prints its line
         with contextlib.redirect_stderr(io.StringIO()) as said:
             values = parallelz.map(
                 names["f"], names["items"], n=1, cache="cache", progress=False, **request.param
