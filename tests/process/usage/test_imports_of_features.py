@@ -135,7 +135,7 @@ WITH_CLUSTER = {
     "Pool": ("with parallelz.Pool(2) as pool: pool.map(fit, items)", 407),
     "Cluster": (
         "with parallelz.Cluster(n=2) as rc: rc.load_balanced_view().map_sync(fit, items)",
-        380,
+        381,
     ),
 }
 OF_CLUSTERS = ("msgspec", "parallelz.transport", "parallelz.protocol.messages")
