@@ -131,7 +131,7 @@ WITHOUT_CLUSTER = {
     ),
 }
 WITH_CLUSTER = {
-    "using": ("with parallelz.using(n=2): parallelz.map(fit, items)", 446),
+    "using": ("with parallelz.using(n=2): parallelz.map(fit, items)", 447),
     "Pool": ("with parallelz.Pool(2) as pool: pool.map(fit, items)", 407),
     "Cluster": (
         "with parallelz.Cluster(n=2) as rc: rc.load_balanced_view().map_sync(fit, items)",
