@@ -2,7 +2,8 @@
 
 Each is a separate definition, which is sent first and once per engine. A value may change at
 any time, so it is read each time it is needed. Comparing it with the copy that was sent takes a
-fraction of the time of a digest.
+fraction of the time of a digest. A global that differs from its copy gets a random digest, so
+equal values need not have equal digests.
 """
 
 from __future__ import annotations
