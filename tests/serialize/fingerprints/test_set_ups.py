@@ -90,6 +90,27 @@ def test_only_the_entries_count_that_go_into_the_object(inputs_of, monkeypatch):
     assert {*found} == {"C['a'].b", "argv[1]", "environ['MESH_SIZE']", "LEVEL"}
 
 
+@pytest.mark.parametrize("size", ["config.C['grid']['n'][-1]", "size_of(config.C)"])
+def test_an_input_counts_after_it_was_popped(inputs_of, size):
+    text = (
+        "def size_of(c): return max(c['grid']['n'])\n"
+        f"db = sqlite3.connect('', timeout={size})\nGRID = config.C.pop('grid')\n{QUERY}"
+    )
+    first, same, other = (
+        inputs_of(text, C={"grid": {"n": sizes, "rep": reps}})
+        for sizes, reps in [([1], [0]), ([1], [0, 1]), ([1, 2], [0])]
+    )
+    assert "GRID['n']" in first
+    assert first == same != other
+
+
+def test_a_popped_entry_does_not_stand_for_that_of_another_dict(inputs_of):
+    text = (
+        "db = sqlite3.connect('', timeout=config.MESH['grid'])\nGRID = config.C.pop('grid')\n"
+    )
+    assert [*inputs_of(text + QUERY, MESH={"grid": 1}, C={"grid": [1]})] == ["MESH['grid']"]
+
+
 WITHOUT_INPUTS = {
     "constants": "from sqlite3 import connect\nfrom math import *\nSIZES = [1, 2]\n"
     "db = connect('', timeout=SIZES[0] * pi * config.LEVEL)\n" + QUERY,
@@ -152,6 +173,7 @@ def test_an_assigned_setting_counts(settings_of, cells, place):
     "cell",
     [
         "solver.api_key = 'new'",
+        "from solver import mesh\ndef fill(mesh, k): mesh[k] = 0",
         "def later(): solver.counts['a'] = solver.missing = 1",
         "def task(k): solver.options['dt'] = k",
         "import json; json.JSONEncoder.item_separator = ', '",

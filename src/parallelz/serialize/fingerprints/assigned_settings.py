@@ -37,6 +37,7 @@ class _Assignment(NamedTuple):
     place: Place
     function: str  # in which it stands, or ""
     is_fixed: bool  # whether each import assigns the same constant
+    is_indexed: bool  # as in ``place[k] = x``
 
 
 class _Facts(NamedTuple):
@@ -61,11 +62,15 @@ def assigned_settings(
     found = [*_assigned_in(script_texts())]
     for name in sources.keys() & modules:
         found += (k for k in _assigned_in([sources[name].text or ""]) if not k.is_fixed)
-    places = {k.place for k in found if k.function not in functions}
-    for place in sorted(places, key=str):
+    found = [k for k in found if k.function not in functions]
+    direct = {k.place for k in found if not k.is_indexed}
+    for place in sorted({k.place for k in found}, key=str):
         if place.name in libraries and not may_be_secret(str(place).rstrip("']")):
             with contextlib.suppress(Exception):  # the program has not got there yet
-                yield place, _value_at(place)
+                value = _value_at(place)
+                # Otherwise ``signal[k] = x`` means a variable that only has the library's name.
+                if place in direct or hasattr(type(value), "__setitem__"):
+                    yield place, value
 
 
 def _assigned_in(texts: Sequence[str]) -> Iterator[_Assignment]:
@@ -98,8 +103,16 @@ def _facts_of(text: str) -> _Facts:
     waiting: list[tuple[ast.AST, str]] = [(tree, "")]
     for node, function in waiting:  # it grows meanwhile
         facts.imports.extend(_imports_of(node))
-        for place in filter(None, map(_place_behind, _targets_of(node))):
-            facts.assignments.append(_Assignment(place, function, node in fixed))
+        for target in _targets_of(node):
+            if place := _place_behind(target):
+                is_indexed = (
+                    type(node) is not ast.Expr
+                    and type(target) is ast.Subscript
+                    and place_of(target.value) == place
+                )
+                facts.assignments.append(
+                    _Assignment(place, function, node in fixed, is_indexed)
+                )
         inside = node.name if type(node) is ast.FunctionDef else function
         inner = ast.iter_child_nodes(node)
         waiting += ((each, inside) for each in inner if not isinstance(each, ast.expr))

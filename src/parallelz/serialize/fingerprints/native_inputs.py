@@ -20,6 +20,7 @@ from parallelz.serialize.fingerprints.live import may_be_secret
 from parallelz.serialize.fingerprints.written_places import Place, Step, place_of
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.files import tree_of
+from parallelz.serialize.modules.script import script_texts
 from parallelz.system.machine.clock_readings import is_clock_reading
 
 # Other texts are mostly paths, addresses, tokens and ids, which would repeat all items.
@@ -68,6 +69,7 @@ class NativeInputs:
         self._covered, self._digest_of = covered, digest_of
         self._digests: dict[str, bytes] = {}
         self._waiting: list[Variable] = []
+        self._popped = _popped_variables()
 
     def digests(self, variables: Collection[Variable]) -> dict[str, bytes]:
         """Return a digest for each input of the objects in these variables, by its place."""
@@ -94,6 +96,7 @@ class NativeInputs:
         for place in sorted(statement.read, key=str):
             if place.name in names:
                 self._add_input(module, place)
+            self._add_popped(module, place)
         for name in sorted(statement.assigned & names.keys()):  # as in ``cursor = db.cursor()``
             if (module, name) not in self._waiting and self._digest_of(names[name])[1]:
                 self._follow((module, name))
@@ -101,13 +104,22 @@ class NativeInputs:
             if _may_be_content(name, value := os.environ[name]):
                 self._digests[f"os.environ[{name!r}]"] = self._digest_of(value)[0]
 
-    def _add_input(self, module: str, place: Place) -> None:
+    def _add_popped(self, module: str, place: Place) -> None:
+        """Add an entry that the import has read, but that is now in a variable of its own."""
+        is_global = place.name in vars(sys.modules[module])
+        present = _resolved(module, place)[1].steps if is_global else ()
+        for count, step in enumerate(place.steps, 1):
+            for (home, name), popped in self._popped:
+                if step == popped and step not in present:
+                    self._add_input(home, Place(name, place.steps[count:]), is_popped=True)
+
+    def _add_input(self, module: str, place: Place, *, is_popped: bool = False) -> None:
         module, place, value = _resolved(module, place)
         variable, label = (module, place.name), f"{module}.{place}"
         if issubclass(type(value), FunctionType | type) and value.__module__ in self._texts:
             self._follow((value.__module__, value.__qualname__.partition(".")[0]))
             return
-        is_users = module in self._texts or variable == ("sys", "argv")
+        is_users = is_popped or module in self._texts or variable == ("sys", "argv")
         is_known = variable in self._covered or variable in self._waiting
         if is_known or not is_users or not _may_be_content(label, value):
             return
@@ -151,6 +163,34 @@ def _resolved(module: str, place: Place) -> tuple[str, Place, Any]:
             break
         steps.append(step)
     return module, Place(name, (*steps,)), value
+
+
+def _popped_variables() -> list[tuple[Variable, Step]]:
+    """Return the globals that were assigned as in ``grid = config.pop("grid")``."""
+    texts = [("__main__", text) for text in script_texts()]
+    texts += ((name, each.text or "") for name, each in user_modules.current().sources.items())
+    return [
+        ((module, name), Step(key, is_attribute=False))
+        for module, text in texts
+        if ".pop(" in text
+        for name, key in _pops_in(text)
+        if name in getattr(sys.modules.get(module), "__dict__", {})
+    ]
+
+
+@functools.lru_cache(maxsize=256)
+def _pops_in(text: str) -> list[tuple[str, str]]:
+    found = []
+    for node in ast.walk(tree_of(text)):
+        match node:
+            case ast.Assign(
+                [ast.Name(name)],
+                ast.Call(ast.Attribute(_, "pop"), [ast.Constant(str(key)), *_]),
+            ):
+                found.append((name, key))
+            case _:
+                pass
+    return found
 
 
 def _has_entry(value: Any, key: object) -> bool:  # noqa: ANN401 - any object
