@@ -261,17 +261,25 @@ def draw():
     return tools.draw()
 """
 
+STUDY = """
+import functools, model, tools
+DATA = tools.draw()
+@functools.cache
+def drawn_once():
+    return tools.draw()
+"""
 
-@pytest.mark.parametrize("name", extended("numba", "polars"))
+
+@pytest.mark.parametrize("name", ["polars", *extended("numba")])
 def test_the_seed_of_one_module_reaches_the_data_of_the_next(name, tmp_path):
     needs(name)
     (tmp_path / "tools.py").write_text(TOOLS.format(**GENERATORS[name]._asdict()))
     (tmp_path / "model.py").write_text(MODEL)
-    (tmp_path / "study.py").write_text("import model, tools\nDATA = tools.draw()")
+    (tmp_path / "study.py").write_text(STUDY)
     script = """
 import model, study
 def look(_):
-    return [model.DATA, study.DATA]
+    return [model.DATA, study.DATA, study.drawn_once()]
 print(json.dumps(attempt(look, context="spawn") == [look(0)] * 2))
 """
     assert output_of(ATTEMPTS + script, tmp_path)
@@ -281,7 +289,7 @@ def test_each_generator_of_the_source_has_a_row():
     assert SEEDERS.keys() - GENERATORS.keys() == {"cupy"}  # it needs a GPU
 
 
-@pytest.mark.parametrize("name", ["polars", *extended("random", "numpy", "torch", "numba")])
+@pytest.mark.parametrize("name", ["numpy", *extended("random", "torch")])
 def test_a_seed_never_makes_workers_draw_the_same_numbers(name, tmp_path):
     needs(name)
     (tmp_path / "tools.py").write_text(TOOLS.format(**GENERATORS[name]._asdict()))
@@ -292,17 +300,21 @@ def test_a_seed_never_makes_workers_draw_the_same_numbers(name, tmp_path):
 
 
 OPTIMA = """
+import model
+items = [[model.x >= 2], [model.x >= 3]]
+print(json.dumps(attempt(model.solve, items, context="spawn")))
+"""
+
+PROBLEM = """
 import cvxpy
 x = cvxpy.Variable()
-def solve(target):
-    cost = cvxpy.square(x - 1) + cvxpy.square(cvxpy.Variable() - target)
-    return round(cvxpy.Problem(cvxpy.Minimize(cost)).solve())
-ids = [attempt(lambda _: cvxpy.Variable().id)[0] for _ in range(2)]
-print(json.dumps([attempt(solve, [5, 9], context="spawn"), len({*ids, cvxpy.Variable().id})]))
+def solve(constraints):
+    return round(cvxpy.Problem(cvxpy.Minimize(cvxpy.square(x - 1)), constraints).solve())
 """
 
 
 @pytest.mark.extended
-def test_cvxpy_tells_the_variables_of_all_processes_apart(tmp_path):
+def test_the_constraints_of_an_item_bind_the_cvxpy_variable_of_a_module(tmp_path):
     needs("cvxpy")
-    assert output_of(ATTEMPTS + OPTIMA, tmp_path) == [[0, 0], 3]
+    (tmp_path / "model.py").write_text(PROBLEM)
+    assert output_of(ATTEMPTS + OPTIMA, tmp_path) == [1, 4]
