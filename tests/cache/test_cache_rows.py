@@ -375,6 +375,14 @@ def test_a_map_stores_no_token(cache, items, shown, is_lazy):
 
 @pytest.mark.forks
 @pytest.mark.linux(reason="forks")
+def test_a_lazy_map_stores_a_text_that_varies_after_many_items(cache):
+    items = [("control", k) for k in range(1100)] + [("drug", 0)]
+    list(parallelz.imap(lambda _: 0, iter(items), cache=cache, progress=False, n=1))
+    assert [row["item"] for row in rows_in(cache)] == items
+
+
+@pytest.mark.forks
+@pytest.mark.linux(reason="forks")
 def test_texts_that_tell_rows_apart_are_stored(cache, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path(SAMPLE).touch()
