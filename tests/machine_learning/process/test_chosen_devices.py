@@ -72,23 +72,28 @@ assert parallelz.map(gpu, [0]) == [2]
 def test_workers_keep_a_gpu_that_is_their_own(tmp_path):
     needs("torch")
     script = """
-with parallelz.Pool(1, torch.cuda.set_device, [2]) as pool:
-    assert pool.map(gpu, [0]) == [2]
+with parallelz.Pool(2, torch.cuda.set_device, [0]) as pool, parallelz.Pool(1) as other:
+    assert other.apply(lambda: (torch.cuda.set_device(0), gpu(0))[1]) == 0
     torch.cuda.set_device(3)
-    assert pool.map(gpu, [0]) == [2], "the program has undone the initializer's choice"
+    assert pool.map(gpu, [0, 1]) == [0, 0], "the program has undone the initializer's choice"
+    assert other.map(gpu, [0]) == [0], "the program has undone a task's choice"
 
-torch.cuda.set_device(1)
+with parallelz.Pool(1, torch.cuda.set_device, [2]) as pool, parallelz.Pool(1) as other:
+    for number in (3, 1):
+        torch.cuda.set_device(number)
+        assert pool.map(gpu, [0]) == [2]
+        assert other.map(gpu, [0]) == [3]
+
 with parallelz.using(n=1, gpus_per_engine=2):
     assert parallelz.map(gpu, [0]) == [0]
 
 with parallelz.Cluster(n=1) as rc:
-    assert rc[0].apply_sync(gpu, 0) == 1
-    with torch.cuda.device(3):
-        assert rc[0].apply_sync(gpu, 0) == 3
-    rc[0].apply_sync(lambda: torch.cuda.set_device(2))
-    for number in (3, 0):
-        torch.cuda.set_device(number)
-        assert rc[0].apply_sync(gpu, 0) == 2
+    assert rc[0].apply_sync(gpu, 0) == 0
+    for own in (0, 2):
+        rc[0].apply_sync(lambda k: torch.cuda.set_device(k), own)
+        for number in (3, 2, 0, 1):
+            torch.cuda.set_device(number)
+            assert rc[0].apply_sync(gpu, 0) == own
 """
     run_with_fake_gpu(tmp_path, TORCH + script)
 
@@ -119,6 +124,10 @@ with parallelz.using(n=1):
     with jax.default_device(devices[2]):
         assert parallelz.map(device, [0]) == [2]
     assert parallelz.map(device, [0]) == [0]
+with parallelz.Pool(1) as pool:
+    for number in (2, 3):
+        with jax.default_device(devices[number]):
+            assert pool.map(device, [0]) == [2]
 
 os.environ["CUDA_VISIBLE_DEVICES"] = "0"
 with parallelz.using(n=1, gpus_per_engine=1):

@@ -13,7 +13,7 @@ from contextlib import AbstractContextManager, suppress
 from functools import partial
 from typing import Any
 
-from parallelz.system.python.lending import local_workers
+from parallelz.system.python.lending import local_workers, pool_workers
 
 Module = Any
 Choice = Any  # plain data, which is false for the library's default
@@ -33,27 +33,27 @@ def _value_of(choice: Choice) -> Value:
 class Device(ABC):
     """The device on which a library computes, unless a call names another.
 
-    An engine of the user's cluster keeps a device that it has chosen itself, because its
-    variables may lie there.
+    Only the program's own local workers take it, and those of a pool only until they are
+    settled. A worker's variables may lie on a device that it has chosen itself, and that choice
+    cannot be told from an equal default, or from an equal choice of the program.
     """
-
-    def __init__(self) -> None:
-        self._given: Choice = None
 
     def read(self, module: Module) -> Value:
         return _value_of(self._chosen(module))
 
     def write(self, module: Module, value: Value) -> None:
         place, choice = value or (_here(), None)
-        present = self._chosen(module)
-        is_own = present and present != self._given and not local_workers
-        if place == _here() and not is_own:
-            self._given = choice
+        is_kept = pool_workers and self._is_settled(module)
+        if local_workers and place == _here() and not is_kept:
             self._choose(module, choice)
 
     @abstractmethod
     def block(self, module: Module, value: Value) -> AbstractContextManager[object]:
         """Return the ``with`` block that gives another thread of this process the device."""
+
+    @abstractmethod
+    def _is_settled(self, module: Module) -> bool:
+        """Return False only if this process has certainly not chosen a device itself."""
 
     @abstractmethod
     def _chosen(self, module: Module) -> Choice: ...
@@ -66,11 +66,13 @@ class TorchDevice(Device):
     """The choice is the number of a GPU. It waits until a task starts CUDA, if any does."""
 
     def __init__(self) -> None:
-        super().__init__()
         self._waiting: Value | None = None  # None: torch has no call of ours in its queue
 
     def block(self, module: Module, value: Value) -> Any:  # noqa: ANN401 - of torch
         return module.cuda.device(value[1] if value else 0)
+
+    def _is_settled(self, module: Module) -> bool:
+        return bool(module.cuda.is_initialized())  # `set_device` starts CUDA
 
     def _chosen(self, module: Module) -> Choice:
         if not module.cuda.is_initialized():
@@ -104,6 +106,9 @@ class JaxDevice(Device):
 
     def block(self, module: Module, value: Value) -> Any:  # noqa: ANN401 - of JAX
         return module.default_device(_jax_device(module, value[1] if value else None))
+
+    def _is_settled(self, module: Module) -> bool:
+        return module.config.jax_default_device is not None
 
     def _chosen(self, module: Module) -> Choice:
         device = module.config.jax_default_device

@@ -52,6 +52,9 @@ local_workers: list[Lender] = []
 """Contains the engine if a map, a `using` block or a pool has started it on the program's
 computer, and has given it no GPU of its own."""
 
+pool_workers: list[Lender] = []
+"""Contains the engine if a pool has started it, and is empty otherwise."""
+
 running_methods: list[str] = []
 """Contains the id of an actor while this process runs its code, and is empty otherwise."""
 
