@@ -47,11 +47,18 @@ _DEFAULTS = ("__defaults__", "__kwdefaults__")
 _CONSTRUCTORS = ("__new__", "__init__", "__post_init__")  # they have run in the program
 
 
-def with_item_code(function: Any, columns: Iterable[Any], *, may_fork: bool = True) -> Any:  # noqa: ANN401 - any callable
+def with_item_code(
+    function: Any,  # noqa: ANN401 - any callable
+    columns: Iterable[Any],
+    *,
+    may_fork: bool = True,
+    has_state: bool = False,
+) -> Any:  # noqa: ANN401 - any callable
     """Wrap a map's function so that it refers to what its items and their code both reach.
 
     Return the function itself if there is nothing of that kind. No iterator is read.
-    `may_fork` says whether the workers may have inherited the items' classes.
+    `may_fork` says whether the workers may have inherited the items' classes, and `has_state`
+    whether the user may have changed classes there, as in an initializer.
     """
     if not callable(function) or isinstance(function, dependent):  # engines need these bare
         return function
@@ -60,6 +67,8 @@ def with_item_code(function: Any, columns: Iterable[Any], *, may_fork: bool = Tr
         return function
     code = ItemCode(function, items)
     names, constants, partials = code.held()
+    if constants and has_state:
+        return function  # the task's copies would hide what the user has set on the workers
     if not (may_fork or constants or len(code.members) >= RATIO_MIN):
         # Each item then travels in one pickle with its class and these globals. That takes a
         # quarter of the time of a joint call, unless there are enough objects for `loans`.

@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 from helpers_kernel import running_kernel
+from helpers_projects import output_of
 
 pytestmark = pytest.mark.process
 
@@ -122,6 +123,14 @@ def without(*names: str) -> list[str]:
     return [each for each in NAMES if each not in names]
 
 
+# Where the user may keep state on the workers, a task's copies replace no constants of classes.
+OF_CLASSES = (
+    "constants_of_a_class",
+    "constant_in_other_places",
+    "global_constant_as_a_default",
+)
+
+
 def long(way: str, names: list[str]) -> object:
     return pytest.param(way, names, marks=pytest.mark.extended, id=f"{way}, all")
 
@@ -133,16 +142,36 @@ def long(way: str, names: list[str]) -> object:
         pytest.param("using", NAMES, id="using"),
         pytest.param("spawn", NAMES[::10], id="spawn"),  # each map starts new processes
         pytest.param("imap", NAMES, id="imap"),
-        pytest.param("view", without("local_time"), id="view"),  # engines keep their zone
-        pytest.param("Pool", [k for k in NAMES if "constant" in k], id="Pool"),
+        pytest.param(
+            "view", without("local_time", *OF_CLASSES), id="view"
+        ),  # engines keep a zone
+        pytest.param("Pool", [k for k in without(*OF_CLASSES) if "constant" in k], id="Pool"),
         long("spawn", NAMES),
-        long("Pool", NAMES),
+        long("Pool", without(*OF_CLASSES)),
     ],
 )
 def test_each_program_prints_what_its_loop_prints(folder, loop, way, names):
     printed, messages = run(folder, way, names)
     assert not differences(printed, loop)
     assert "CorrectnessWarning" not in messages
+
+
+def test_items_do_not_hide_what_the_user_has_set_in_a_class_on_workers(tmp_path):
+    script = """
+        import parallelz
+        class Cell:
+            RATES = {"growth": 2}
+            def __init__(self): self.rates = Cell.RATES
+            def rate(self): return Cell.RATES["growth"]
+        def set_up(): Cell.RATES["growth"] = 7
+        def rate(cell): return cell.rate()
+        with parallelz.Cluster(n=1) as rc:
+            with rc.pool(initializer=set_up) as pool:
+                assert pool.map(rate, [Cell()]) == [7]
+            rc[:].apply_sync(set_up)
+            assert rc.load_balanced_view().map_sync(rate, [Cell()]) == [7]
+    """
+    output_of(tmp_path, script)
 
 
 @pytest.mark.parametrize(

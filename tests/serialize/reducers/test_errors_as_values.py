@@ -3,6 +3,7 @@
 import json
 import subprocess
 import threading
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -59,6 +60,26 @@ def test_causes_travel_if_they_can():
     circle = ValueError(1)
     copy = copy_of(caused(circle, circle))
     assert copy.__cause__ is copy
+
+
+def test_a_cause_that_may_fail_to_load_is_dropped():
+    class Point:
+        def __reduce__(self):
+            return int, ("no number",)
+
+    class Locked(Exception):
+        lock = threading.Lock()
+
+    reworded = UnicodeDecodeError("utf-8", b"x", 0, 1, "bad")
+    reworded.args = ("in stars.csv",)
+    for cause in KeyError(Point()), KeyError([reworded]), reworded, Locked():
+        copy = copy_of(caused(ValueError(1), cause))
+        assert (copy.args, copy.__cause__) == ((1,), None)
+
+
+def test_a_cause_may_hold_paths_and_numbers():
+    args = (Path("a"), np.float64(2), 1j, {"steps": [1, (2, None)]})
+    assert copy_of(caused(ValueError(1), KeyError(*args))).__cause__.args == args
 
 
 def test_a_slot_that_cannot_be_pickled_is_left_to_the_constructor():

@@ -2,6 +2,7 @@
 
 import sys
 from collections import OrderedDict
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -51,6 +52,25 @@ def test_each_function_and_argument_has_the_same_sentinel(
 def test_a_sentinel_comes_back_as_itself() -> None:
     sentinel = object()
     assert payload.load(*payload.dump([sentinel])) == [sentinel]
+
+
+def test_no_module_is_imported_for_its_sentinel(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "gaps_of_lab.py").write_text("GAP = object()")
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    own = __import__("gaps_of_lab").GAP
+    pickled = payload.dump([own])
+    monkeypatch.setattr(sentinels, "_known", OrderedDict())  # as on an engine
+    assert payload.load(*pickled) == [own]
+    del sys.modules["gaps_of_lab"]
+    copy = payload.load(*pickled)
+    assert "gaps_of_lab" not in sys.modules
+    __import__("gaps_of_lab")
+    later = payload.load(*pickled)
+    del sys.modules["gaps_of_lab"]
+    assert later == copy
 
 
 def test_old_sentinels_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:

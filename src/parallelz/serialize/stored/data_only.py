@@ -22,7 +22,6 @@ from parallelz.serialize import payload
 from parallelz.serialize.by_value import class_cache, class_states
 from parallelz.serialize.fingerprints.calls import _find_unique
 from parallelz.serialize.modules.files import is_own_file
-from parallelz.serialize.reducers import sentinels
 from parallelz.serialize.reducers.table import MAIN_MODULES
 from parallelz.serialize.stored import stand_ins
 from parallelz.serialize.stored.outlines import StoredClasses
@@ -113,8 +112,6 @@ class DataReader:
             raise SerializationError("it contains a function of your script")
         if name in _IMPORT_MODULES:
             return functools.partial(self._import, found)
-        if found is sentinels.sentinel_of_module:  # it would import the module
-            return lambda name, *_: sentinels.known_as(name, object)
         if found is getattr:
             return _attribute_of
         if found is payload._class_of:
