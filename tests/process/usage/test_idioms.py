@@ -142,9 +142,8 @@ def long(way: str, names: list[str]) -> object:
         pytest.param("using", NAMES, id="using"),
         pytest.param("spawn", NAMES[::10], id="spawn"),  # each map starts new processes
         pytest.param("imap", NAMES, id="imap"),
-        pytest.param(
-            "view", without("local_time", *OF_CLASSES), id="view"
-        ),  # engines keep a zone
+        # Engines keep their time zone.
+        pytest.param("view", without("local_time", *OF_CLASSES), id="view"),
         pytest.param("Pool", [k for k in without(*OF_CLASSES) if "constant" in k], id="Pool"),
         long("spawn", NAMES),
         long("Pool", without(*OF_CLASSES)),
