@@ -8,14 +8,13 @@ import sys
 import textwrap
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from functools import cache
 from typing import Any, Self
 
 from parallelz.display.debugger_time import last_closed_s
 from parallelz.display.live_lines import NotebookLines, TerminalLines, live_lines
 from parallelz.ipython_shell import running_shell
-from parallelz.safe_strings import arguments_text
 from parallelz.system.output import streams
 from parallelz.system.output.safe_writes import write_safely
 from parallelz.system.python.signal_delay import signal_delay
@@ -34,10 +33,11 @@ SHOW_PERIOD_S = 0.1
 LASTING_S = 2.0
 """In a loop of maps, a bar appears only after this time. So old must an item be to be named."""
 
-FindOldest = Callable[[], tuple[range, Sequence[object], float] | None]
+FindOldest = Callable[[], tuple[range, float] | None]
 """If few tasks are left, returns the one that has run longest.
 
-That is its items, any arguments of the first, and its start by `time.monotonic`.
+That is the numbers of its items, and its start by `time.monotonic`. The bar shows no arguments,
+because they may hold a token, and its lines stay in the log of a run that has succeeded.
 """
 
 recent_bars: deque[tuple[str, int]] = deque(maxlen=3)
@@ -131,15 +131,13 @@ class Bar:
         self._note, self._waited_s = self.reason, now_s - self._changed[1]
         if self.reason or self.find_oldest is None or now_s - self._began_s < LASTING_S:
             return
-        if (oldest := self.find_oldest()) is None or now_s - oldest[2] < LASTING_S:
+        if (oldest := self.find_oldest()) is None or now_s - oldest[1] < LASTING_S:
             return
-        items, arguments, began_s = oldest
+        items, began_s = oldest
         self._waited_s = now_s - began_s
         which = f"the chunk of items {items[0]} to {items[-1]}"
         if len(items) == 1:
-            which = f"item {items[0]}" + (
-                f" ({arguments_text(arguments)})" if arguments else ""
-            )
+            which = f"item {items[0]}"
         self._note = f"{which} has run for {_tqdm().format_interval(self._waited_s)}"
 
     def skip(self, count: int) -> None:

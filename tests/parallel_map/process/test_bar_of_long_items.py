@@ -48,16 +48,17 @@ class Terminal(io.StringIO):
 def test_the_bar_names_the_oldest_of_the_last_items(kind, method, rc, tmp_path, monkeypatch):
     gate = tmp_path / "gate"
 
-    def task(name):
+    def task(name, token):
         return wait_at(gate) if name == "big" else None
 
-    has_arguments = kind == "threads" or method is parallelz.map
-    note = "item 2 ('big') has run for 00:" if has_arguments else "item 2 has run for 00:"
+    names = ["a", "b", "big", "c"]
     monkeypatch.setattr(progress, "LASTING_S", 0.3)
-    monkeypatch.setattr(sys, "stderr", terminal := Terminal(note, gate))
+    monkeypatch.setattr(sys, "stderr", terminal := Terminal("has run for 00:", gate))
     with parallelz.using(rc) if kind == "block" else contextlib.nullcontext():
         context = "threads" if kind == "threads" else None
-        assert [*method(task, ["a", "b", "big", "c"], n=2, context=context)] == [None] * 4
+        assert [*method(task, names, ["s3cret"] * 4, n=2, context=context)] == [None] * 4
+    assert "item 2 has run for 00:" in terminal.getvalue()
+    assert "s3cret" not in terminal.getvalue()
     assert "has run" not in terminal.getvalue().rpartition("4/4")[2]
 
 
@@ -77,7 +78,7 @@ def test_the_time_left_is_never_zero_while_items_are_left(monkeypatch):
         assert figures_at(10, 100) == "100/200 [00:10<00:10"
         assert figures_at(20, 199) == "199/200 [00:20<00:01"
         assert figures_at(22, 199) == "199/200 [00:22<?"
-        bar.find_oldest = lambda: (range(8, 12), (), 5)
+        bar.find_oldest = lambda: (range(8, 12), 5)
         assert figures_at(70, 199) == "199/200 [01:10<?"
         assert sys.stderr.getvalue().endswith(
             "\nthe chunk of items 8 to 11 has run for 01:05\n"

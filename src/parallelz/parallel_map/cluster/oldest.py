@@ -6,7 +6,7 @@ import contextlib
 import itertools
 import math
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 
 from parallelz.client.results.task_group import TaskRef
 from parallelz.client.wire.connection import Connection, Request
@@ -47,24 +47,24 @@ def oldest_in(
 class OldestWatch:
     """Serves as `Bar.find_oldest`. It never blocks: a later call reads the controller's answer.
 
-    `sequences` has the arguments of the items, or is empty. `submissions` are those of a `map`,
-    whose many finished tasks must not be searched for each drawing.
+    `submissions` are those of a `map`, whose many finished tasks must not be searched for each
+    drawing.
     """
 
     def __init__(
         self,
         connection: Connection,
         unfinished: Unfinished,
-        sequences: Sequence[Sequence[object]] = (),
         submissions: Callable[[], Iterable[Submission]] | None = None,
     ) -> None:
-        self._connection, self._unfinished, self._sequences = connection, unfinished, sequences
+        self._connection = connection
+        self._unfinished = unfinished
         self._submissions = submissions
         self._request: Request | None = None
         self._asked_s = -math.inf
         self._found: tuple[range, float] | None = None  # its items, and when it has started
 
-    def __call__(self) -> tuple[range, Sequence[object], float] | None:
+    def __call__(self) -> tuple[range, float] | None:
         engine_count = len(self._connection.ledger.engines)
         if self._submissions is not None:
             if sum(each.pending_count for each in self._submissions()) > engine_count:
@@ -79,8 +79,7 @@ class OldestWatch:
             self._ask()
         if self._found is None or self._found[0] not in left:
             return None
-        items, began_s = self._found
-        return items, [each[items[0]] for each in self._sequences], began_s
+        return self._found
 
     def _ask(self) -> None:
         now_s = time.monotonic()
