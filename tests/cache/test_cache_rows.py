@@ -8,7 +8,7 @@ import sys
 import time
 import warnings
 import zoneinfo
-from pathlib import Path
+from pathlib import Path, PurePath
 
 import numpy as np
 import pytest
@@ -141,6 +141,8 @@ def test_an_entry_names_the_plain_constants_of_a_partial(sweep, cache, monkeypat
     constants = {
         "rate": np.float64(0.5),
         "data": Path("a"),
+        "raster": PurePath("/vsicurl/https://example.org/a.tif?sig=sesame4"),
+        "server": PurePath("ftp://me:sesame5@example.org/a"),
         "pwd": "sesame",
         "db": "sesame2",
         "password": 1234,
