@@ -143,6 +143,7 @@ def test_an_entry_names_the_plain_constants_of_a_partial(sweep, cache, monkeypat
         "data": Path("a"),
         "raster": PurePath("/vsicurl/https://example.org/a.tif?sig=sesame4"),
         "server": PurePath("ftp://me:sesame5@example.org/a"),
+        "signed": PurePath("a.tif?sig=sesame6"),
         "pwd": "sesame",
         "db": "sesame2",
         "password": 1234,
