@@ -105,6 +105,22 @@ def test_memory_is_kept_for_the_first_task_and_others_use_the_engines():
     assert list(play.running) == [3, 1]
 
 
+@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("ordinary_count", [0, 2])
+def test_tasks_of_different_sizes_that_all_fit_start_in_their_order(ordinary_count, seed):
+    play = Play(4, usable_bytes=50 * GB)
+    play.submit(core_count=4)
+    for size in [8 * GB, 8 * GB, *random.Random(seed).choices([1, GB, 8 * GB], k=6)]:
+        play.submit(memory_bytes=size)
+    for _ in range(ordinary_count):
+        play.submit()
+    play.finish(0)
+    assert list(play.running) == [1, 2, 3, 4]
+    for number in range(1, 5):
+        play.finish(number)
+        assert list(play.running) == [*range(number + 1, number + 5)]
+
+
 def test_jobs_on_one_machine_have_their_own_cores_but_share_its_memory():
     play = Play(2, job="1")
     play.join(2, job="2")
